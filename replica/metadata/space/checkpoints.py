@@ -38,12 +38,12 @@ def _last(series: list[Artifact], keep: int, pattern: str | None) -> set[int]:
     """Return the ids of the last checkpoints of a series. In a directory, that is the last copy of each file."""
     checkpoints: dict[str | int, dict[str | None, int]] = {}
     for output in reversed(series):
-        directory = _directory(output.name or "", pattern) if pattern and not output.asset else ""
+        directory = checkpoint_directory(output.name or "", pattern) if pattern and not output.asset else ""
         checkpoints.setdefault(directory or output.id, {}).setdefault(output.name, output.id)
     return {identity for files in list(checkpoints.values())[:keep] for identity in files.values()}
 
 
-def _directory(name: str, pattern: str) -> str:
+def checkpoint_directory(name: str, pattern: str) -> str:
     """Return the topmost directory of a name that a wildcard selects, as ``step-*`` and ``step-*/*.pt`` do."""
     globs = [glob for glob in enclosing_paths(pattern) if glob == pattern or "*" in glob.replace("[*]", "")]
     return next((path for path in enclosing_paths(name)[1:-1] if any(fnmatchcase(path, glob) for glob in globs)), "")

@@ -10,7 +10,7 @@ from datetime import datetime
 from typing import Any, NamedTuple
 
 from replica.datasets.content.digests import for_each
-from replica.datasets.content.errors import NoData
+from replica.datasets.content.errors import ContentError, NoData, Unavailable
 from replica.datasets.content.manifest import Manifest
 from replica.datasets.content.sources import Source
 from replica.metadata.model import now_ms
@@ -61,18 +61,30 @@ class StoredDirectory:
         return [file.name for file in Manifest.of_compressed(content, self.location).files]
 
     def remove(self, names: Iterable[str], check: Callable[[], object]) -> None:
-        """Remove files that `files` returned. ``check`` is called before each, and raises to stop."""
+        """Remove files that `files` returned. ``check`` is called before each, and raises to stop.
+
+        A file that cannot be removed keeps no other: its error is raised at the end.
+        """
+        errors: list[Exception] = []
 
         def remove_file(name: str) -> None:
             check()
-            with suppress(FileNotFoundError, NoData):
+            try:
                 if self._root.path is not None:
                     os.unlink(f"{self._path}/{name}".removesuffix("/"))
                 else:
                     system, top = self._remote()  # not `rm`, which expands wildcards in a name
                     self._root.retry(lambda: system.rm_file(f"{top}/{name}".removesuffix("/")))
+            except (FileNotFoundError, NoData):
+                pass
+            except Unavailable:
+                raise
+            except (ContentError, OSError) as error:
+                errors.append(error)
 
         for_each(remove_file, list(names), remote=self._root.path is None)
+        if errors:
+            raise errors[0]
 
     def remove_empty_directories(self) -> None:
         """Remove the local directories in and above this one that hold nothing."""

@@ -10,7 +10,6 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
-from urllib.parse import unquote, urlsplit
 
 import msgspec
 
@@ -21,7 +20,6 @@ from replica.metadata.storage.file_paths import UNASSIGNED, prefix_tag, upload_d
 from replica.metadata.tracking.progress import progress_bar
 from replica.metadata.tracking.records import Header, LoggedFile
 from replica.metadata.tracking.settings import artifact_location
-from replica.platforms import native_path
 
 MANIFEST_BYTES_MAX: Final = 16 << 10
 """A larger manifest is stored with the files, which keeps lists of artifacts fast to read."""
@@ -33,6 +31,10 @@ class UploadFailed(Exception):
 
 class UnusableSource(UploadFailed):
     """The source files are invalid, so another location would not help."""
+
+
+class StorageUnreachable(UploadFailed):
+    """The storage does not answer, so other files would fail too."""
 
 
 def validate_artifact_name(name: object) -> str:
@@ -48,25 +50,20 @@ def validate_artifact_name(name: object) -> str:
     return found
 
 
-def store_files(record: LoggedFile, path: Path, header: Header, options: Mapping[str, Any] | None = None) -> LoggedFile:
+def store_files(
+    record: LoggedFile, path: Path, header: Header, options: Mapping[str, Any] | None = None, *, quiet: bool = False
+) -> LoggedFile:
     """Upload a file or directory to the record's location. Returns the record with URI, digest and manifest."""
     store = header.store or prefix_tag(header.prefix) + UNASSIGNED
     directory = upload_directory(store, header.ref, record.external_id)
     location = f"{(record.location or artifact_location()).rstrip('/')}/{directory}"
-    stored = _upload(path, location, record, options)
+    stored = _upload(path, location, record, options, quiet=quiet)
     properties = record.properties | stored.properties
     return msgspec.structs.replace(record, uri=stored.uri, digest=stored.digest, properties=properties, copy="")
 
 
-def copy_files(record: LoggedFile, path: Path, directory: Path) -> LoggedFile:
-    """Copy a file or directory into a log's directory, to upload later. Returns the record that points at the copy."""
-    stored = _upload(path, str(directory / "copies"), record, None)
-    copy = Path(native_path(unquote(urlsplit(stored.uri).path))).resolve().relative_to(directory.resolve())
-    return msgspec.structs.replace(record, copy=str(copy))
-
-
-def _upload(path: Path, location: str, record: LoggedFile, options: Mapping[str, Any] | None) -> Any:
-    from replica.datasets.content import NoData, UnsafeName, upload
+def _upload(path: Path, location: str, record: LoggedFile, options: Mapping[str, Any] | None, *, quiet: bool) -> Any:
+    from replica.datasets.content import NoData, Unavailable, UnsafeName, upload
 
     name = record.name
     try:
@@ -75,14 +72,29 @@ def _upload(path: Path, location: str, record: LoggedFile, options: Mapping[str,
                 path,
                 location,
                 name=None if record.model and path.is_file() else name,
-                progress=progress,
+                progress=None if quiet else progress,
                 storage_options=options,
                 inline_bytes_max=MANIFEST_BYTES_MAX,
             )
     except (NoData, UnsafeName) as error:
         raise UnusableSource(f"{name} cannot be logged: {error}") from error
     except Exception as error:  # a file system's driver may raise anything, and none of it may end the training
-        raise UploadFailed(f"{name} could not be written to {location}: {error}") from error
+        failure = (
+            StorageUnreachable if isinstance(error, Unavailable) and not _answers(location, options) else UploadFailed
+        )
+        raise failure(f"{name} could not be written to {location}: {error}") from error
+
+
+def _answers(location: str, options: Mapping[str, Any] | None) -> bool:
+    """Return True if the storage answers a request that does not depend on the file."""
+    from replica.datasets.content.sources import Source
+
+    try:
+        system, path = Source(location, options).filesystem()
+        system.info(path)
+    except Exception as error:  # noqa: BLE001 - each driver has its own errors
+        return isinstance(error, FileNotFoundError | PermissionError)
+    return True
 
 
 def fetch_files(artifact: Artifact, target: str | os.PathLike[str] | None, options: Mapping[str, Any] | None) -> Path:

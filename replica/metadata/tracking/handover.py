@@ -35,7 +35,7 @@ async def recover_attempts(
     for spooled in others:
         progress()
         if _is_earlier_attempt(spooled, own, run):
-            await _upload(backend, spooled, storage_options)
+            await _upload(backend, spooled, storage_options, progress)
             for problem in spooled.problems:
                 logger.warning("%s: %s", spooled.directory, problem)
 
@@ -53,14 +53,16 @@ def _is_earlier_attempt(spooled: SpooledRun, own: Header, run: AnyObject | None)
     return not (attempt.launch.rank and waits_for_own) and attempt.time_ms < own.attempt.time_ms
 
 
-async def _upload(backend: Backend, spooled: SpooledRun, storage_options: Mapping[str, Any] | None) -> None:
+async def _upload(
+    backend: Backend, spooled: SpooledRun, storage_options: Mapping[str, Any] | None, progress: Callable[[], None]
+) -> None:
     assert spooled.header is not None
     if spooled.status not in {"running", "unknown"}:
-        await upload_run(backend, spooled, storage_options=storage_options)
+        await upload_run(backend, spooled, storage_options=storage_options, on_transfer=progress)
         return
     # Its process is a straggler, or died on another host, which looks the same. So the logs stay.
     spooled.problems.clear()  # that is normal for a requeued job, and no reason for a warning per rank
-    uploader = Uploader(backend, spooled.header, storage_options=storage_options, replay=True)
+    uploader = Uploader(backend, spooled.header, storage_options=storage_options, replay=True, on_transfer=progress)
     try:
         for log in logs_in(spooled.directory):
             await uploader.upload(log)

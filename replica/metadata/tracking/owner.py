@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import concurrent.futures
 import os
 import threading
 from collections.abc import Coroutine
@@ -17,6 +18,7 @@ from replica.client.port import scheme_of
 from replica.metadata.backend import Backend
 from replica.metadata.errors import RunLost
 from replica.metadata.model import CANCELED, RUN_TYPE, Artifact, Execution, now_ms
+from replica.metadata.tracking.file_queue import FileWork
 from replica.metadata.tracking.files import UploadFailed
 from replica.metadata.tracking.handover import recover_attempts
 from replica.metadata.tracking.heartbeat import Heartbeat
@@ -33,7 +35,6 @@ R = TypeVar("R")
 
 UPLOAD_EVERY_S: Final = 1.0
 RETRY_S: Final = 0.2
-FILES_RETRY_S: Final = 30.0
 
 ANSWER_TIMEOUT_S: Final = 5.0
 """How long a call waits for a response before it continues without the store."""
@@ -84,7 +85,8 @@ class Owner:
         """Start the background tasks."""
         SIGTERM.add(self)
         if not self._config.offline:
-            work = (self._keep_lease(), self._keep_uploading(), self._keep_uploading_files())
+            work = (self._keep_lease(), self._keep_uploading())
+            self.recorder.files.execute = self._execute_file_work
             self._tasks = [asyncio.create_task(each, name="synod-run") for each in work]
 
     # ------------------------------------------------------------------------------------------------------ uploading
@@ -118,11 +120,33 @@ class Owner:
                     log.remove()
                     self.uploader.forget(log)
 
+    def _execute_file_work(self, work: FileWork) -> None:
+        async def run() -> None:
+            timeout_s = max(self._config.exit_timeout_s, ANSWER_TIMEOUT_S)
+            await self.uploader.while_answered(self._upload(), timeout_s)
+            await self.uploader.run_file_work(work, timeout_s)
+
+        if self._loop.is_running():
+            future = asyncio.run_coroutine_threadsafe(run(), self._loop)
+            while self._loop.is_running():
+                if concurrent.futures.wait([future], RETRY_S).done or future.done():
+                    return future.result()
+        raise Closed("the run's event loop has stopped")
+
     async def _upload_files(self) -> None:
-        waiting, log = self.recorder.files_waiting, self.recorder.files_log
-        if waiting and log is not None:
-            await self.uploader.upload(log.reader)
-            self.recorder.files_uploaded(waiting)
+        """Upload the files of this process, and those that its local workers have left behind."""
+        self.recorder.files.retry()
+        await self.recorder.files.wait_async()
+        own = {log.path for log in self.recorder.logs}
+        for log in logs_in(self.directory):
+            if log.kind == "files" and log.path not in own and not log.is_live():
+                try:
+                    await self.uploader.upload(log)
+                except UploadFailed as error:
+                    logger.warning("%s. Upload it with: synod md sync %s", error, self.directory)
+                else:
+                    if not log.damage:
+                        log.remove()
 
     async def within(self, work: Coroutine[Any, Any, R], timeout_s: float) -> R | None:
         """Return the result of ``work``, or None once the store has committed nothing for ``timeout_s``."""
@@ -144,13 +168,6 @@ class Owner:
                 return
             except (SynodError, OSError) as error:
                 self.warn_unreachable(getattr(error, "reason", str(error)))
-
-    async def _keep_uploading_files(self) -> None:
-        while True:
-            await asyncio.sleep(FILES_RETRY_S)
-            if self.uploader.header.id:
-                with suppress(SynodError, UploadFailed, OSError):
-                    await self._upload_files()
 
     async def _keep_lease(self) -> None:
         while not self.uploader.header.id:  # noqa: ASYNC110 - only while the store is unreachable from the start

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import glob
-import threading
 import time
 import uuid
 from collections.abc import Mapping
@@ -22,7 +21,9 @@ from replica.metadata.metrics.series import STEP_MAX
 from replica.metadata.objects.params import PARAMS_MAX, batches, flatten
 from replica.metadata.objects.tags import TAGS_MAX, validate_tags
 from replica.metadata.space.deleter import validate_retention
-from replica.metadata.tracking.files import UnusableSource, UploadFailed, as_path, copy_files, store_files
+from replica.metadata.tracking.file_copies import FileCopies
+from replica.metadata.tracking.file_queue import FileQueue
+from replica.metadata.tracking.files import UnusableSource, UploadFailed, as_path, store_files
 from replica.metadata.tracking.records import Header, LoggedFile, Params, Points, Tags
 from replica.metadata.tracking.redaction import REDACTED, redact
 from replica.metadata.tracking.settings import logger
@@ -75,9 +76,7 @@ class Recorder:
 
     def __init__(self, directory: Path, kind: LogKind, header: Header, config: RunConfig) -> None:
         self.log = LogWriter(directory, kind, header)
-        self.files_log: LogWriter | None = None
-        """Created when the first artifact has to wait for its storage."""
-        self.files_waiting = 0
+        self.files = FileQueue(lambda: LogWriter(directory, "files", self.header), self.warn_once)
         self.header = header
         self.transfers: set[str] = set()
         """The external ids of the files that are being uploaded right now."""
@@ -87,13 +86,12 @@ class Recorder:
         self._metric_names: set[str] = set()
         self._param_names: set[str] = set()
         self._warned: set[str] = set()
-        self._files_lock = threading.Lock()
         self._closed = False
 
     @property
     def logs(self) -> list[LogWriter]:
         """The logs that this process writes."""
-        return [self.log] if self.files_log is None else [self.log, self.files_log]
+        return [log for log in (self.log, self.files.log) if log is not None]
 
     def identify(self, header: Header) -> None:
         """Record the id that the store assigned to the run."""
@@ -174,6 +172,7 @@ class Recorder:
         properties: dict[str, Any],
         keep: int | None = None,
         pattern: str | None = None,
+        background: bool = False,
     ) -> str | None:
         """Upload files and append their record. Returns the artifact's external id; None if it has to wait, or is lost.
 
@@ -192,40 +191,57 @@ class Recorder:
         self.transfers.add(external_id)
         try:
             with as_path(source, name) as path:
-                # Queue behind waiting files, so that versions are numbered in the order in which they were logged.
-                if not config.offline and not self.files_waiting:
-                    try:
-                        record = store_files(record, path, self.header, config.storage_options)
-                    except UnusableSource:
-                        raise
-                    except UploadFailed as error:
-                        self.warn_once("storage", f"{error}. Artifacts are kept in the spool until it can be written.")
-                    else:
-                        if not self.ended:
-                            self.log.append(record)
-                            return external_id
-                if self.ended:
-                    self._leave_for_sync(record, path)
-                else:
-                    self._defer(record, path)
+                if background and self._enqueue(record, path):
+                    return None
+                return external_id if self._store(record, path) else None
         except UploadFailed as error:
             logger.error("%s. The run continues without it.", error)
         finally:
             self.transfers.discard(external_id)
         return None
 
-    def _defer(self, record: LoggedFile, path: Path) -> None:
-        with self._files_lock:
-            if self.files_log is None:
-                self.files_log = LogWriter(self.log.path.parent, "files", self.header)
-            self.files_log.append(copy_files(record, path, self.files_log.path))
-            self.files_waiting += 1
+    def _enqueue(self, record: LoggedFile, path: Path) -> bool:
+        """Start a background upload. Returns False if the caller has to upload the file itself."""
+        if self.files.execute is None or self.ended:
+            return False
+        try:
+            return self.files.add(record, path, background=True) is not None
+        except UnusableSource:
+            raise
+        except UploadFailed as error:
+            self.warn_once("background", f"{error}. The training waits for its upload instead.")
+            return False
+
+    def _store(self, record: LoggedFile, path: Path) -> bool:
+        """Upload a file now, or else leave a copy in the spool. Returns True if it was uploaded."""
+        queue, failure = self.files, None
+        # Versions are numbered in the order in which they were logged.
+        if queue.has_series(record) and not queue.outage:
+            queue.wait()
+        if not (self._config.offline or queue.outage or queue.has_series(record)):
+            try:
+                record = store_files(record, path, self.header, self._config.storage_options)
+            except UnusableSource:
+                raise
+            except UploadFailed as error:
+                failure = error
+                self.warn_once("storage", f"{error}. Artifacts are kept in the spool until it can be written.")
+            else:
+                if not self.ended:
+                    self.log.append(record)
+                    return True
+        if self.ended or (waiting := queue.add(record, path, failure=failure)) is None:
+            self._leave_for_sync(record, path)
+            return False
+        if failure is None and not queue.outage:
+            queue.wait()
+        return waiting.done
 
     def _leave_for_sync(self, record: LoggedFile, path: Path) -> None:
         """Spool a file in a log of its own: another thread has ended the run during its upload."""
         log = LogWriter(self.log.path.parent, "files", self.header)
         try:
-            log.append(record if record.uri else copy_files(record, path, log.path))
+            log.append(record if record.uri else FileCopies(log.path).add(record, path)[0])
             if not log.persist():
                 raise UploadFailed(f"{record.name} could not be recorded in {log.path}")
         finally:
@@ -233,18 +249,6 @@ class Recorder:
         logger.warning(
             "the run ended while %s was uploaded. Add it with: synod md sync %s", record.name, log.path.parent
         )
-
-    def files_uploaded(self, waiting: int) -> None:
-        """Remove the uploaded files log, unless a file was added since `files_waiting` had this value."""
-        if self.files_log is not None and self._files_lock.acquire(blocking=False):
-            try:
-                if self.files_waiting == waiting:
-                    self.files_waiting = 0
-                    self.files_log.close()
-                    self.files_log.reader.remove()
-                    self.files_log = None
-            finally:
-                self._files_lock.release()
 
     def warn_once(self, topic: str, text: str) -> None:
         """Log a warning, unless one on this topic was logged before."""
@@ -257,7 +261,8 @@ class Recorder:
         if self._closed:
             return
         self._closed = self.ended = True
-        left = [log for log in self.logs if (self.files_waiting if log is self.files_log else not uploaded)]
+        self.files.close()
+        left = [log for log in self.logs if (self.files if log is self.files.log else not uploaded)]
         saved = all([log.persist() for log in left])  # noqa: C419 - each one is to be flushed
         for log in self.logs:
             log.close()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Literal
@@ -141,7 +141,13 @@ def _started_ms(run: SpooledRun) -> int:
     return 0 if header is None else header.begin.time_ms if header.begin else header.created_ms
 
 
-async def upload_run(backend: Backend, run: SpooledRun, *, storage_options: Mapping[str, Any] | None = None) -> None:
+async def upload_run(
+    backend: Backend,
+    run: SpooledRun,
+    *,
+    storage_options: Mapping[str, Any] | None = None,
+    on_transfer: Callable[[], None] = lambda: None,
+) -> None:
     """Upload a waiting run and delete what is committed. Problems are recorded in ``run``, and its logs stay.
 
     Raises:
@@ -149,7 +155,14 @@ async def upload_run(backend: Backend, run: SpooledRun, *, storage_options: Mapp
     """
     if not run.uploadable or run.header is None:
         return
-    uploader = Uploader(backend, run.header, report=run.problems.append, storage_options=storage_options, replay=True)
+    uploader = Uploader(
+        backend,
+        run.header,
+        report=run.problems.append,
+        storage_options=storage_options,
+        replay=True,
+        on_transfer=on_transfer,
+    )
     on_success: Literal["unknown", "uploaded"] = "unknown" if run.status == "unknown" else "uploaded"
     run.status = "failed"
     try:

@@ -28,6 +28,7 @@ from replica.metadata.properties import (
     validate_properties,
 )
 from replica.metadata.tracking.attempts import AttemptStarter
+from replica.metadata.tracking.file_queue import FileQueue
 from replica.metadata.tracking.files import validate_artifact_name
 from replica.metadata.tracking.handover import recover_attempts
 from replica.metadata.tracking.heartbeat import Heartbeat
@@ -293,7 +294,13 @@ class Run:
         self.recorder().log.append(Input(used, as_text("a role", role)))
 
     async def log_artifact(
-        self, source: Any, name: str | None = None, *, keep: int | None = None, pattern: str | None = None
+        self,
+        source: Any,
+        name: str | None = None,
+        *,
+        keep: int | None = None,
+        pattern: str | None = None,
+        background: bool = False,
     ) -> Artifact | None:
         """Store a file, directory, bytes, figure or image, and publish it at once as an output of the run.
 
@@ -301,13 +308,17 @@ class Run:
             name: a relative path such as ``plots/roc.png``; by default the file's own name.
             keep: then delete all but the run's last ``keep`` files of this name, as `AsyncMetadata.prune` does.
             pattern: a glob such as ``epoch-*.pt``, if ``keep`` counts files of different names.
+            background: copy it to the spool and return None; a thread uploads it. `flush` and the end of the run wait
+                for that. The call itself waits only while two or more uploads, of 64 MiB together, are pending.
 
         Returns None if the storage or the store is unreachable: the artifact then waits in the spool.
 
         Raises:
             InvalidValue: the source is missing or unsupported, or the name leaves its directory.
         """
-        return await self.published(await asyncio.to_thread(self.store_artifact, source, name, keep, pattern))
+        return await self.published(
+            await asyncio.to_thread(self.store_artifact, source, name, keep, pattern, background=background)
+        )
 
     async def log_model(
         self,
@@ -317,19 +328,29 @@ class Run:
         aliases: str | Iterable[str] = (),
         properties: Mapping[str, Any] | None = None,
         keep: int | None = None,
+        background: bool = False,
     ) -> Artifact | None:
         """Store a file or directory as the next version of a model. It is published at once and survives a failed run.
 
         Args:
             aliases: ``"production"`` points ``name@production`` at this version.
             keep: then purge all but the run's last ``keep`` versions of this model, as `AsyncMetadata.prune` does.
+            background: as for `log_artifact`. Versions are numbered in the order of the calls.
 
         Returns and raises as `log_artifact`.
         """
-        return await self.published(await asyncio.to_thread(self.store_model, path, name, aliases, properties, keep))
+        return await self.published(
+            await asyncio.to_thread(self.store_model, path, name, aliases, properties, keep, background=background)
+        )
 
     def store_artifact(
-        self, source: Any, name: str | None, keep: int | None = None, pattern: str | None = None
+        self,
+        source: Any,
+        name: str | None,
+        keep: int | None = None,
+        pattern: str | None = None,
+        *,
+        background: bool = False,
     ) -> str | None:
         """The blocking half of `log_artifact`."""
         if name is None:
@@ -337,7 +358,14 @@ class Run:
                 raise InvalidValue(f"a {type(source).__name__} needs a name, such as name='figure.png'")
             name = os.path.basename(os.path.abspath(source))
         return self.recorder().file(
-            source, validate_artifact_name(name), model=False, aliases=[], properties={}, keep=keep, pattern=pattern
+            source,
+            validate_artifact_name(name),
+            model=False,
+            aliases=[],
+            properties={},
+            keep=keep,
+            pattern=pattern,
+            background=background,
         )
 
     def store_model(
@@ -347,13 +375,21 @@ class Run:
         aliases: str | Iterable[str],
         properties: Mapping[str, Any] | None,
         keep: int | None = None,
+        *,
+        background: bool = False,
     ) -> str | None:
         """The blocking half of `log_model`."""
         if not isinstance(path, str | os.PathLike):
             raise InvalidValue(f"a model must be a file or directory, not a {type(path).__name__}: save it first")
         full = model_aliases(validate_artifact_name(name), aliases)
         return self.recorder().file(
-            path, name, model=True, aliases=full, properties=validate_custom(properties), keep=keep
+            path,
+            name,
+            model=True,
+            aliases=full,
+            properties=validate_custom(properties),
+            keep=keep,
+            background=background,
         )
 
     async def published(self, external_id: str | None) -> Artifact | None:
@@ -369,9 +405,10 @@ class Run:
     async def flush(self) -> None:
         """Wait until what was logged is in the store. On an error it stays in the spool. Offline, this does nothing."""
         if (worker := self.worker()) is not None:
-            await asyncio.to_thread(worker.flush)
+            await asyncio.to_thread(worker.flush_all)
         elif self._owner is not None and not self._owner.ended and not self._config.offline:
             self._execution = (await self._owner.flush())[0] or self._execution
+            await self._owner.recorder.files.flush()
 
     async def _flush_briefly(self, timeout_s: float = ANSWER_TIMEOUT_S) -> bool:
         """Flush unless the store is unreachable. Returns True if it was flushed."""
@@ -500,6 +537,8 @@ class Run:
         Raises:
             RunLost: the run was resumed, cancelled or deleted, or its lease ended while the process was paused.
         """
+        if queue := self.pending_files():
+            await queue.wait_async()
         self.record_completion()
         await self.upload_end()
         return self.execution
@@ -514,8 +553,22 @@ class Run:
 
     async def finish(self, error: BaseException | None) -> None:
         """Leave the block, with the exception that ends it, if any. In a worker, this leaves the run as it is."""
+        if queue := self.pending_files(error):
+            try:
+                await queue.wait_async()
+            except asyncio.CancelledError as interruption:
+                queue.close()
+                await self.finish(interruption)
+                raise
         if (state := self.record_end(error)) is not None:
             await self.upload_end(failing=state != COMPLETE)
+
+    def pending_files(self, error: BaseException | None = None) -> FileQueue | None:
+        """Return the queue to wait for before the run completes, so that a run killed meanwhile can be resumed."""
+        owner = self._owner
+        if owner is None or not self.is_owner or owner.ended or owner.unreachable or not _is_clean(error):
+            return None
+        return owner.recorder.files
 
     def record_completion(self) -> None:
         """The half of `complete` that writes the result to the spool."""
@@ -529,7 +582,7 @@ class Run:
             return None
         if error is not None and raised_by_handler(error.__traceback__):
             owner.on_sigterm()
-        clean = error is None or (isinstance(error, SystemExit) and error.code in (None, 0))
+        clean = _is_clean(error)
         if clean and not owner.terminated:
             self.record_completion()
             return COMPLETE
@@ -636,6 +689,10 @@ def _as_worker(handle: RunHandle, execution: Execution | None, step: int = 0, re
     run._key, run._handle, run._execution = header.key, handle, execution
     run._relative_steps = relative_steps
     return run
+
+
+def _is_clean(error: BaseException | None) -> bool:
+    return error is None or (isinstance(error, SystemExit) and error.code in (None, 0))
 
 
 def _reason(error: BaseException) -> str:

@@ -99,10 +99,16 @@ class SyncRun:
         self._started.log_input(ref, role=role)
 
     def log_artifact(
-        self, source: Any, name: str | None = None, *, keep: int | None = None, pattern: str | None = None
+        self,
+        source: Any,
+        name: str | None = None,
+        *,
+        keep: int | None = None,
+        pattern: str | None = None,
+        background: bool = False,
     ) -> Artifact | None:
         """See `Run.log_artifact`."""
-        return self._published(self._started.store_artifact(source, name, keep, pattern))
+        return self._published(self._started.store_artifact(source, name, keep, pattern, background=background))
 
     def log_model(
         self,
@@ -112,9 +118,10 @@ class SyncRun:
         aliases: str | Iterable[str] = (),
         properties: Mapping[str, Any] | None = None,
         keep: int | None = None,
+        background: bool = False,
     ) -> Artifact | None:
         """See `Run.log_model`."""
-        return self._published(self._started.store_model(path, name, aliases, properties, keep))
+        return self._published(self._started.store_model(path, name, aliases, properties, keep, background=background))
 
     def _published(self, external_id: str | None) -> Artifact | None:
         run = self._started
@@ -155,17 +162,26 @@ class SyncRun:
         """See `Run.flush`."""
         run = self._started
         if (worker := run.worker()) is not None:
-            worker.flush()
+            worker.flush_all()
         elif not run.ended:
             self._metadata.store.call(lambda _store: run.flush())
 
     def complete(self) -> None:
         """See `Run.complete`."""
+        if queue := self._started.pending_files():
+            queue.wait()
         self._started.record_completion()
         self._upload_end(COMPLETE)
 
     def finish(self, error: BaseException | None = None) -> None:
         """End the run as leaving its block does; for a run that is used without ``with``."""
+        if queue := self._started.pending_files(error):
+            try:
+                queue.wait()
+            except BaseException as interruption:  # Ctrl-C, or the application's signal handler
+                queue.close()
+                self.finish(interruption)
+                raise
         if (state := self._started.record_end(error)) is not None:
             self._upload_end(state)
         elif self._started.leave() and self._on_end is not None:

@@ -18,7 +18,7 @@ from replica.client.errors import InvalidArgument, SynodError
 from replica.client.transport.interface import is_starting
 from replica.kv.operations import Simple, Transacted, Transaction
 from replica.metadata.backend import Backend
-from replica.metadata.errors import AlreadyExists, InvalidValue, NotFound, RunLost, UnitTooLarge, WrongState
+from replica.metadata.errors import AlreadyExists, NotFound, RunLost, UnitTooLarge, WrongState
 from replica.metadata.metrics.rows import pack_rows
 from replica.metadata.model import COMPLETE, FAILED, FILE_TYPE, RUN_TYPE, AnyObject, Artifact, Execution
 from replica.metadata.objects import staging
@@ -36,7 +36,8 @@ from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.tracking import points
 from replica.metadata.tracking.attempts import AttemptStarter
 from replica.metadata.tracking.backfill import Backfill, plan_backfill
-from replica.metadata.tracking.files import store_files
+from replica.metadata.tracking.file_uploader import FileRegistrar, FileUploader, waiting_files
+from replica.metadata.tracking.files import UnusableSource, UploadFailed, store_files
 from replica.metadata.tracking.heartbeat import Heartbeat
 from replica.metadata.tracking.lifecycle import (
     built_in_types,
@@ -63,6 +64,8 @@ PERMANENT_ERRORS: Final = (InvalidArgument, AlreadyExists, NotFound, UnitTooLarg
 """Errors that a retry of the same record would raise again."""
 
 ERROR_CHARACTERS_MAX: Final = 2000
+FILE_ERRORS_SHOWN: Final = 5
+TRANSFER_TICK_S: Final = 0.05
 
 _cursors = msgspec.msgpack.Decoder(Cursor)
 
@@ -81,6 +84,7 @@ class Uploader:
         heartbeat: of the run's owner. Without it the uploader acts for a process that is elsewhere or gone.
         report: called with a description of each record that the store rejects and that is skipped.
         replay: the spool was left behind. If a later attempt has resumed the run, it is uploaded as a `Backfill`.
+        on_transfer: called repeatedly while a file is uploaded, which the caller should not take for a stall.
     """
 
     def __init__(
@@ -92,6 +96,7 @@ class Uploader:
         storage_options: Mapping[str, Any] | None = None,
         report: Callable[[str], object] = logger.warning,
         replay: bool = False,
+        on_transfer: Callable[[], None] = lambda: None,
     ) -> None:
         self.backend = backend
         self.header = header
@@ -107,8 +112,10 @@ class Uploader:
         self._storage_options = storage_options
         self._report = report
         self._replay = replay
+        self._on_transfer = on_transfer
         self.backfill: Backfill | None = None
         self._prune_problem = ""
+        self._for_files: Uploader | None = None
         self._positions: dict[int, Position] = {}
         self._verified = heartbeat is not None and header.id != 0
 
@@ -179,11 +186,18 @@ class Uploader:
 
         Raises:
             RunLost: the run was resumed or deleted, or may not complete.
-            UploadFailed: the storage of artifacts cannot be written.
+            UploadFailed: some files cannot be written to their storage; the others are committed.
         """
         await self.register()
         if log.writer not in self._positions:
             await self._reload(log)
+        if log.kind == "files":
+            files = list(waiting_files(log, self._positions[log.writer].cursor))
+            await FileUploader(self, log).upload(files)
+            if errors := [file.error for file in files if not file.done]:
+                more = f"; and {len(errors) - FILE_ERRORS_SHOWN} more" if len(errors) > FILE_ERRORS_SHOWN else ""
+                raise UploadFailed("; ".join(errors[:FILE_ERRORS_SHOWN]) + more)
+            return self._positions[log.writer].cursor
         while True:
             cursor = self._positions[log.writer].cursor
             batch = log.read(cursor)
@@ -194,6 +208,31 @@ class Uploader:
                 await self._upload_points(log, batch)
             else:
                 await self._upload_record(log, batch)
+            self.progress_at = now()
+
+    async def run_file_work(self, work: Callable[[FileRegistrar], Coroutine[Any, Any, None]], timeout_s: float) -> None:
+        """Upload files through an uploader of their own, whose progress does not hide a stall of this one."""
+        if self._for_files is None:
+            self._for_files = Uploader(self.backend, self.header, storage_options=self._storage_options)
+        await self._for_files.while_answered(work(self._for_files), timeout_s)
+
+    async def is_committed(self, log: Log, batch: Batch) -> bool:
+        """Return True if the log's cursor is past a batch."""
+        if log.writer not in self._positions:
+            await self._reload(log)
+        cursor = self._positions[log.writer].cursor
+        return (cursor.segment, cursor.offset) >= (batch.segment, batch.end)
+
+    async def commit_file(self, log: Log, batch: Batch, record: LoggedFile | None, *, advance: bool) -> None:
+        """Register an uploaded file, or with None skip its record. The cursor moves only with ``advance``."""
+        applied = record is None and not advance
+        while not applied and not await self.is_committed(log, batch):
+            cursor = self._positions[log.writer].cursor
+            span = batch if advance else Batch([], cursor.segment, cursor.offset, cursor.offset)
+            if record is None:
+                applied = await self._commit(log, span, "skip record", _nothing)
+            else:
+                applied = await self._upload_record(log, span._replace(records=[record]))
             self.progress_at = now()
 
     def forget(self, log: Log) -> None:
@@ -259,7 +298,8 @@ class Uploader:
     def _note_progress(self) -> None:
         self.progress_at = now()
 
-    async def _upload_record(self, log: Log, batch: Batch) -> None:
+    async def _upload_record(self, log: Log, batch: Batch) -> bool:
+        """Apply or skip a record. Returns False if the cursor had moved."""
         (record,) = batch.records
         if self.backfill is not None:
             record = self.backfill.filter_record(record)
@@ -268,16 +308,19 @@ class Uploader:
             await self._end(log, batch, record)
             with self.backend.merger.reporting_progress(self._note_progress):
                 await self.backend.merger.wait(self.header.id)
-            return
+            return True
         try:
-            await self._commit(log, batch, *await self._prepare(log, record), prefetch=self._inputs(record))
+            applied = await self._commit(log, batch, *await self._prepare(log, record), prefetch=self._inputs(record))
         except PERMANENT_ERRORS as error:
-            await self._commit(log, batch, "skip record", _nothing)
-            what = f"{record.name} (its files are at {record.uri})" if isinstance(record, LoggedFile) else record
-            self._report(f"run {self.header.id}: the store rejected {what}: {error.reason}")
+            applied = await self._commit(log, batch, "skip record", _nothing)
+            # A file may have been registered ahead of the cursor.
+            if not isinstance(record, LoggedFile) or await self.artifact(record.external_id) is None:
+                what = f"{record.name} (its files are at {record.uri})" if isinstance(record, LoggedFile) else record
+                self._report(f"run {self.header.id}: the store rejected {what}: {error.reason}")
         else:
             if isinstance(record, LoggedFile) and record.keep:
                 await self._prune(record)
+        return applied
 
     async def _prune(self, record: LoggedFile) -> None:
         """Delete the checkpoints that a record supersedes. If that fails, the next checkpoint makes up for it."""
@@ -308,8 +351,8 @@ class Uploader:
         write: Callable[[TransactionBuilder], Awaitable[list[int] | None]],
         *,
         prefetch: Sequence[bytes] = (),
-    ) -> None:
-        """Apply a record together with the cursor after it, unless the cursor has moved."""
+    ) -> bool:
+        """Apply a record together with the cursor after it. Returns False, with no effect, if the cursor has moved."""
         backend, header = self.backend, self.header
         keys, revision = backend.keys, self._positions[log.writer].revision
         key = keys.cursor(header.id, log.writer)
@@ -329,6 +372,7 @@ class Uploader:
         inputs = (key, *run_keys(backend, header.id), *prefetch)
         reached, committed = await backend.db.commit(action, build, prefetch=inputs)
         self._positions[log.writer] = reached if isinstance(reached, Position) else Position(reached, committed)
+        return not isinstance(reached, Position)
 
     def _inputs(self, record: Record) -> list[bytes]:
         """Return the keys that applying a record reads first."""
@@ -343,7 +387,7 @@ class Uploader:
         """Return the audit action of a record, and the function that adds it to a transaction."""
         backend, run = self.backend, self.header.id
         if isinstance(record, LoggedFile):
-            stored = await self._store_files(log, record)
+            stored = await self.store_copy(log, record)
             await (backend.assets.version_type("model") if record.model else define_built_in(backend, FILE_TYPE))
             return "log model" if record.model else "log artifact", lambda txn: register_file(backend, txn, run, stored)
 
@@ -363,15 +407,25 @@ class Uploader:
 
         return {Params: "log parameters", Tags: "tag"}.get(type(record), "put input"), write
 
-    async def _store_files(self, log: Log, record: LoggedFile) -> LoggedFile:
+    async def store_copy(self, log: Log, record: LoggedFile) -> LoggedFile:
         """Upload the record's files if they are still in the spool, and return the updated record."""
         if not record.copy:
             return record
         path = (log.path / record.copy).resolve()
         if not path.is_relative_to(log.path.resolve()):
-            raise InvalidValue(f"its copy {record.copy!r} lies outside the spool")
+            raise UnusableSource(f"the copy {record.copy!r} of {record.name} lies outside the spool")
         header = msgspec.structs.replace(self.header, store=await self.backend.files.identity.ensure())
-        return await asyncio.to_thread(store_files, record, path, header, self._storage_options)
+        transfer = asyncio.create_task(
+            asyncio.to_thread(store_files, record, path, header, self._storage_options, quiet=not self._replay)
+        )
+        try:
+            while not transfer.done():  # the storage's driver has its own timeouts
+                await asyncio.wait([transfer], timeout=TRANSFER_TICK_S)
+                self.note_answer()
+                self._on_transfer()
+            return transfer.result()
+        finally:
+            transfer.cancel()
 
     async def _end(self, log: Log, batch: Batch, end: End) -> None:
         run = self.header.id

@@ -23,8 +23,9 @@ from replica.client.errors import SynodError
 from replica.metadata.backend import Backend
 from replica.metadata.errors import RunLost
 from replica.metadata.model import RUNNING, Artifact
+from replica.metadata.tracking.file_queue import FileWork
 from replica.metadata.tracking.files import UploadFailed
-from replica.metadata.tracking.owner import ANSWER_TIMEOUT_S, FILES_RETRY_S, RETRY_S, UPLOAD_EVERY_S, is_embedded
+from replica.metadata.tracking.owner import ANSWER_TIMEOUT_S, RETRY_S, UPLOAD_EVERY_S, is_embedded
 from replica.metadata.tracking.recorder import Recorder, RunConfig
 from replica.metadata.tracking.records import Cursor, Header
 from replica.metadata.tracking.settings import spool_root
@@ -70,6 +71,7 @@ class Worker:
         self.pending = False
         """True once it is closed with records left in the spool."""
         if self._connects:
+            self.recorder.files.execute = self._execute_file_work
             if not self._owner_uploads():
                 self.call(_nothing, None)  # no thread can be started once the interpreter exits
             threading.Thread(target=self._keep_uploading, name="synod-worker", daemon=True).start()
@@ -81,6 +83,11 @@ class Worker:
     def flush(self, timeout_s: float | None = None) -> None:
         """Upload this worker's log, unless only the owner can reach the store. Raises the store's errors."""
         self.call(self._upload, timeout_s)
+
+    def flush_all(self) -> None:
+        """Like `flush`, and wait for the background uploads too."""
+        self.flush()
+        self.call(lambda _uploader: self.recorder.files.flush(), None)
 
     def published(self, external_id: str | None) -> Artifact | None:
         """Wait briefly until a logged file is in the store, and return its artifact."""
@@ -114,11 +121,13 @@ class Worker:
             await uploader.upload(self.recorder.log.reader)
             self.recorder.identify(uploader.header)
 
-    async def _upload_files(self, uploader: Uploader) -> None:
-        waiting, log = self.recorder.files_waiting, self.recorder.files_log
-        if waiting and log is not None:
-            await uploader.upload(log.reader)
-            self.recorder.files_uploaded(waiting)
+    def _execute_file_work(self, work: FileWork) -> None:
+        async def run(uploader: Uploader) -> None:
+            timeout_s = max(self._config.exit_timeout_s, ANSWER_TIMEOUT_S)
+            await uploader.while_answered(self._upload(uploader), timeout_s)
+            await uploader.run_file_work(work, timeout_s)
+
+        self.call(run, None)
 
     def _owner_uploads(self) -> bool:
         return self.recorder.log.on_disk and any(
@@ -126,18 +135,14 @@ class Worker:
         )
 
     def _keep_uploading(self) -> None:
-        files_due = now() + FILES_RETRY_S
         while not self._stopped.wait(UPLOAD_EVERY_S):
             try:
                 if not self._owner_uploads():
                     self.flush()
-                    if now() - self.used_at > IDLE_S and not self.recorder.transfers:
+                    if now() - self.used_at > IDLE_S and not (self.recorder.transfers or self.recorder.files):
                         self.used_at = now()
                         if self.call(_has_ended, None):
                             self._retire()
-                if self.recorder.files_waiting and now() > files_due:
-                    files_due = now() + FILES_RETRY_S
-                    self.call(self._upload_files, None)
             except RunLost as error:
                 self._warn_lost(error)
                 self._retire()
@@ -171,13 +176,13 @@ class Worker:
         self._stopped.set()
         SIGTERM.remove(self)
         self.recorder.note_dropped()
-        if self._owner_uploads() and not self.recorder.files_waiting:
+        if self._owner_uploads() and not self.recorder.files:
             self.recorder.log.close()
             return
         uploaded = self._connects and self._flush_within(timeout_s or self._config.exit_timeout_s)
-        if uploaded:
-            with suppress(SynodError, UploadFailed, OSError):
-                self.call(self._upload_files, None)
+        if uploaded and timeout_s is None:
+            self.recorder.files.retry()
+            self.recorder.files.wait()
         self.pending = not uploaded
         self.recorder.close(uploaded=uploaded)
 

@@ -7,6 +7,7 @@ import re
 from typing import Final
 from urllib.parse import quote, unquote, unquote_plus
 
+from replica.datasets.content.drivers import is_chained
 from replica.datasets.content.sources import absolute_uri, local_path
 from replica.metadata.mlflow.mapping import PROXY
 
@@ -49,7 +50,7 @@ class Locations:
 
     def to_native(self, uri: str) -> str:
         """Return the real location of a directory, or an empty string if only MLflow's client can resolve it."""
-        if has_relative_part(uri) or "::" in uri:
+        if has_relative_part(uri) or ("::" in uri and is_chained(self._root)):
             return ""
         if (path := proxied_path(uri)) is not None:
             return f"{self._root}{path if self._local is None else quote(path)}/" if path else ""

@@ -10,6 +10,7 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
+from replica.datasets.content.drivers import is_chained
 from replica.datasets.content.sources import local_path
 from replica.metadata.mlflow.errors import MlflowError, invalid
 from replica.metadata.mlflow.models.entities import ModelVersion
@@ -57,7 +58,8 @@ class SourceResolver:
             raise _refuse(uri, "it is not a URI") from None
         if has_relative_part(uri) or (not path.startswith("/") and (path or not host)) or not uri.isprintable():
             raise _refuse(uri, "it must be an absolute path without '.' or '..' in it")
-        if scheme in HOST_SCHEMES or (host and scheme in {"mlflow-artifacts", "models", "runs", ""}) or "::" in uri:
+        is_chain = is_chained(uri) or "://" in uri.partition("::")[2]  # no file name has "//"
+        if scheme in HOST_SCHEMES or (host and scheme in {"mlflow-artifacts", "models", "runs", ""}) or is_chain:
             raise _refuse(uri, "it must not name a host; upload the files as artifacts, or use an object store")
         if scheme == "models" and ("/" in path.lstrip("/") or "@" in path):
             return await self._copy(uri, path.lstrip("/"), run_id, model_id, revision)

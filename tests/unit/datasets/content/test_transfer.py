@@ -22,19 +22,9 @@ from replica.datasets.content import (
 )
 from replica.datasets.content.manifest import MANIFEST
 from replica.datasets.content.sources import local_path
+from tests.support.file_names import contents, make
 
 FILES = {"weights.bin": random.Random(0).randbytes(2_500_000), "sub/ü 1%#?.txt": b"x", ".hidden": b"h", "empty": b""}
-
-
-def make(root, files):
-    for name, content in files.items():
-        (root / name).parent.mkdir(parents=True, exist_ok=True)
-        (root / name).write_bytes(content)
-    return root
-
-
-def contents(root):
-    return {path.relative_to(root).as_posix(): path.read_bytes() for path in root.rglob("*") if path.is_file()}
 
 
 def fetch(stored, *arguments, **options):

@@ -1,0 +1,144 @@
+"""A download gives exactly its version, and leaves the user's files."""
+
+import errno
+import fcntl
+import os
+import shutil
+import zipfile
+from concurrent.futures import ThreadPoolExecutor
+
+import fsspec
+import pytest
+from fsspec.implementations.memory import MemoryFileSystem
+
+from replica.datasets.content import Cache, NoData, WriteFailed, download, upload
+from replica.datasets.content.download_target import staging_directory
+from replica.datasets.content.listing import list_files
+from replica.datasets.content.sources import Source
+from tests.support.file_names import contents, make
+
+FIRST = {"config": b"1", "shards/1.bin": b"one", "old.bin": b"old", "becomes-directory": b"f", "same": b"s"}
+SECOND = {"config": b"2", "shards": b"now a file", "becomes-directory/x": b"x", "same": b"s"}
+
+
+@pytest.fixture
+def version(tmp_path):
+    def store(label, files, executable=()):
+        origin = make(tmp_path / label, files)
+        for name in executable:
+            (origin / name).chmod(0o755)
+        stored = upload(origin, f"memory://{tmp_path}")
+
+        def fetch(target=None, **options):
+            return download(stored.uri, stored.digest, stored.properties, target, label=label, **options)
+
+        fetch.uri = stored.uri
+        return fetch
+
+    return store
+
+
+def test_strays_in_the_cache_are_removed(version, tmp_path):
+    fetch, mine = version("net@1", FIRST), make(tmp_path / "mine", {"notes": b"n"})
+    path = make(fetch(), {"stray": b"", "deep/er/stray": b"", "config": b"9"})
+    shutil.rmtree(path / "shards")
+    (path / "shards").symlink_to(mine)
+    assert (contents(fetch()), contents(mine)) == (FIRST, {"notes": b"n"})
+    assert not (path / "deep").exists()
+
+
+@pytest.mark.parametrize("receipt_in", ["cache", "attribute"])
+def test_a_version_replaces_the_last_and_leaves_the_users_files(version, tmp_path, monkeypatch, receipt_in):
+    first, second, mine = version("net@1", FIRST), version("net@2", SECOND), {"notes": b"n", "my/old.bin": b"old"}
+    target = make(tmp_path / "out", mine)
+    if receipt_in == "cache":
+        monkeypatch.setattr(os, "setxattr", lambda *_: None, raising=False)
+    else:
+        try:
+            os.setxattr(target, "user.probe", b"")
+        except (OSError, AttributeError):
+            pytest.skip("needs extended attributes")
+    for number, (fetch, files) in enumerate([(first, FIRST), (first, FIRST), (second, SECOND), (first, FIRST)]):
+        cache = Cache(tmp_path / f"cache-{number}") if receipt_in == "attribute" else None
+        assert contents(fetch(target, cache=cache)) == files | mine
+
+
+def test_files_that_the_user_wrote_or_edited_are_kept(version, tmp_path, caplog):
+    target = make(tmp_path / "out", {"config": b"mine", "same": b"s"})
+    make(version("net@1", FIRST)(target), {"old.bin": b"new"})
+    version("tokenizer@1", {"vocabulary": b"v"})(target)
+    kept = {"config.~1~": b"mine", "same": b"s", "old.bin": b"new", "vocabulary": b"v"}
+    assert contents(version("net@2", {"other": b"o"})(target)) == kept | {"other": b"o"}
+    assert "config.~1~" in caplog.text
+    assert "earlier version: old.bin" in caplog.text
+
+
+def test_a_checkpoint_of_another_name_is_replaced_if_it_is_overwritten(version, tmp_path):
+    assert contents(version("step-2", SECOND)(version("step-1", FIRST)(tmp_path / "out"))) == SECOND
+
+
+def test_a_failed_download_leaves_the_last_version_whole(version, tmp_path):
+    target, second = version("net@1", FIRST)(tmp_path / "out"), version("net@2", SECOND)
+    make(target, {"shards/mine": b"m"})
+    with pytest.raises(WriteFailed, match="shards/mine is in the way"):
+        second(target)
+    (target / "shards/mine").unlink()
+    MemoryFileSystem().rm_file(second.uri + "shards")
+    with pytest.raises(NoData):
+        second(target)
+    assert contents(target) == FIRST
+
+
+def test_the_staging_directory_of_a_dead_process_is_removed(version, tmp_path):
+    with staging_directory(tmp_path / "out") as live:
+        shutil.copytree(live, f"{live}-dead")
+        assert {path.name for path in version("net@1", {"a": b""})(tmp_path / "out").iterdir()} == {"a", live.name}
+
+
+def test_executable_bits_are_those_of_the_version(version, tmp_path):
+    first, second = version("net@1", FIRST, executable=["config"]), version("net@2", FIRST, executable=["same"])
+
+    def executables(root):
+        return [name for name in FIRST if (root / name).stat().st_mode & 0o111]
+
+    assert list(map(executables, [first(), second()])) == [["config"], ["same"]]
+    assert [executables(fetch(tmp_path / "out")) for fetch in (first, second)] == [["config"], ["same"]]
+
+
+@pytest.mark.parametrize("code", [errno.ENOSYS, errno.ENOLCK, None], ids=["no flock", "no lock daemon", "per host"])
+def test_concurrent_downloads_need_no_flock(version, monkeypatch, code):
+    def flock(_descriptor, operation):
+        if code:
+            raise OSError(code, os.strerror(code))
+        if operation & fcntl.LOCK_NB:  # only the staging directories of the own host are probed
+            raise BlockingIOError
+
+    fetch = version("net@1", FIRST)
+    monkeypatch.setattr(fcntl, "flock", flock)
+    with ThreadPoolExecutor(4) as pool:
+        paths = set(pool.map(lambda _: fetch(), range(4)))
+    assert list(map(contents, paths)) == [FIRST]
+
+
+def test_a_driver_that_caches_listings_sees_new_files(tmp_path, monkeypatch):
+    find, listings = MemoryFileSystem.find, {}
+    monkeypatch.setattr(
+        MemoryFileSystem, "find", lambda *args, **options: listings.setdefault(0, find(*args, **options))
+    )
+    monkeypatch.setattr(MemoryFileSystem, "invalidate_cache", lambda *_: listings.clear())
+    for names in (["a"], ["a", "b"]):
+        MemoryFileSystem().pipe_file(f"{tmp_path}/{names[-1]}", b"")
+        assert list_files(Source(f"memory://{tmp_path}"), hidden=True).names == names
+
+
+def test_a_chain_is_read_only_at_the_start_of_a_uri(tmp_path):
+    with zipfile.ZipFile(tmp_path / "data.zip", "w") as archive:
+        archive.writestr("a.csv", "x")
+    system, path = Source(f"zip://a.csv::file://{tmp_path}/data.zip").filesystem()
+    try:
+        assert system.cat_file(path) == b"x"
+    finally:
+        system.close()
+        system.of.close()
+    assert Source("memory://b/a::file:///c").filesystem() == (fsspec.filesystem("memory"), "/b/a::file:///c")
+    assert Source("/data/http://host/a").path == "/data/http://host/a"
