@@ -7,7 +7,7 @@ import os
 import tempfile
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import Final
+from typing import BinaryIO, Final
 
 from replica.atomic_files import AtomicFile
 from replica.datasets.content.digests import ProgressMeter, digest_file, for_each, matches, metered
@@ -30,7 +30,7 @@ def unique_name(name: str, digest: str) -> str:
 
 def store_files(origin: Source, target: Source, files: Sequence[File], meter: ProgressMeter, *, owned: bool) -> None:
     """Copy files from one directory to another; see `store_file`."""
-    fsync = len(files) <= FSYNC_FILES_MAX
+    fsync = len(files) <= FSYNC_FILES_MAX or not hasattr(os, "sync")
 
     def store(file: File) -> None:
         store_file(origin.child(file.name), target.child(file.name), file, meter, owned=owned, fsync=fsync)
@@ -150,9 +150,16 @@ def set_executable(path: str | os.PathLike[str], *, executable: bool) -> None:
             os.chmod(path, mode | (mode & 0o444) >> 2 if executable else mode & 0o666)
 
 
+@contextmanager
+def scratch_file() -> Iterator[BinaryIO]:
+    """Yield a temporary file that can be opened again by its name, which a `NamedTemporaryFile` cannot on Windows."""
+    with tempfile.TemporaryDirectory(prefix="synod-") as directory, open(os.path.join(directory, "file"), "wb") as file:
+        yield file
+
+
 def store_manifest(manifest: Manifest, directory: Source) -> Manifest:
     """Write a manifest into a directory under its digest, and return the stub that refers to it."""
-    with tempfile.NamedTemporaryFile(prefix=RESERVED_PREFIX) as scratch:
+    with scratch_file() as scratch:
         scratch.write(content := manifest.compressed())
         scratch.flush()
         origin = Source(scratch.name)

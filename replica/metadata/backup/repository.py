@@ -12,7 +12,6 @@ import hashlib
 import io
 import os
 import re
-import tempfile
 import time
 import zlib
 from collections.abc import Iterable, Iterator
@@ -24,7 +23,7 @@ import msgspec
 from replica.atomic_files import flush_path
 from replica.datasets.content.digests import ProgressMeter
 from replica.datasets.content.errors import Changed, ContentError, NoData
-from replica.datasets.content.file_store import store_file, write_errors
+from replica.datasets.content.file_store import scratch_file, store_file, write_errors
 from replica.datasets.content.listing import list_files
 from replica.datasets.content.manifest import File
 from replica.datasets.content.sources import Source, is_web
@@ -120,7 +119,7 @@ class Repository:
     def save_lines(self, lines: Iterable[bytes], *, verify: bool) -> Iterator[str]:
         """Add a stream of lines, and yield the digests of its parts."""
         for part in _split(lines):
-            with tempfile.NamedTemporaryFile() as scratch:
+            with scratch_file() as scratch:
                 size = scratch.write(gzip.compress(part, compresslevel=3, mtime=0))
                 scratch.flush()
                 self.save(Source(scratch.name), size, digest := hash_file(Source(scratch.name)), verify=verify)
@@ -175,7 +174,7 @@ class Repository:
         """Write a snapshot whose blobs are all there, and return its name."""
         number = max((int(name[:8]) for name in self.snapshots()), default=0) + 1
         name = f"{number:08}-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}-{snapshot.origin[:8]}"
-        with tempfile.NamedTemporaryFile() as scratch:
+        with scratch_file() as scratch:
             size = scratch.write(msgspec.json.format(msgspec.json.encode(snapshot)))
             scratch.flush()
             origin = Source(scratch.name)
@@ -199,7 +198,7 @@ def copy_file(origin: Source, target: Source, size: int, digest: str) -> None:
             _make_directories(os.path.dirname(target.path))
         else:
             if origin.path is None:
-                scratch = stack.enter_context(tempfile.NamedTemporaryFile())
+                scratch = stack.enter_context(scratch_file())
                 scratch.writelines(origin.stream())
                 scratch.flush()
                 origin = Source(scratch.name)

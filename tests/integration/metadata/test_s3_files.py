@@ -107,15 +107,15 @@ import threading
 from replica.datasets.content import s3
 
 s3.REQUESTS_PER_TRANSFER = 1
-returned, create_part = threading.Event(), s3._FilePart
+returned, create_part = threading.Event(), s3._FilePart.__init__
 
-def die_at_the_second_part(file, start, length):
+def die_at_the_second_part(part, file, start, length):
     if start:
         returned.wait()
         os.kill(os.getpid(), signal.SIGKILL)
-    return create_part(file, start, length)
+    create_part(part, file, start, length)
 
-s3._FilePart = die_at_the_second_part
+s3._FilePart.__init__ = die_at_the_second_part
 with synod.start_run("t", key="job") as run:
     run.flush()
     for content in (b"a", b"b"):
@@ -136,7 +136,7 @@ run.log_model("net.pt", "net", background=True)
 def test_background_checkpoints_survive_a_kill_and_the_exit_of_the_interpreter(tmp_path):
     try:
         with closing(Workstation(tmp_path, f"local:{tmp_path}/store")) as host:
-            assert host.start(KILLED_MIDWAY).wait() == -9
+            assert (killed := host.start(KILLED_MIDWAY)).wait() == -9, killed.stderr
             with pytest.raises(synod.NotFound):
                 host.md.resolve("net")
             (training := host.start(REQUEUED_AND_NEVER_FINISHED)).succeeds()

@@ -32,7 +32,7 @@ def measured(step):
 
 chunker.TARGET_BYTES_MIN = int(sys.argv[1]) << 20
 md = synod.Metadata(synod.connect("memory:", timeout_s=90))
-md.define_type("execution", "Train")
+md.define_type("Train", kind="execution")
 with md.execution("Train", reclaim=True) as run:
     run.log_artifact(b"1", "first")
     before = megabytes("VmRSS")

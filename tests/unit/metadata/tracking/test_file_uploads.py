@@ -48,7 +48,7 @@ def md(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     with synod.connect("memory:", timeout_s=TIMEOUT_S) as store:
         md = synod.Metadata(store)
-        md.define_type("execution", "Train")
+        md.define_type("Train", kind="execution")
         yield md
 
 
@@ -90,7 +90,7 @@ def test_the_call_returns_with_a_copy_and_the_run_completes_after_the_upload(md,
 def test_foreground_and_background_versions_keep_their_order_also_if_the_run_fails(md):
     run = md.execution("Train").__enter__()
     checkpoint(run, "a")
-    assert checkpoint(run, "b", background=False).version == 2
+    assert checkpoint(run, "b", background=False).version == "2"
     checkpoint(run, "c")
     run.finish(ValueError("diverged"))
     assert (run.execution.state, read(md, "net@1", "net@2", "net@3")) == ("FAILED", list("abc"))
@@ -151,21 +151,21 @@ def test_a_file_ahead_of_the_cursor_is_registered_once_without_its_marker(md, st
     assert (sync(md).status, read(md, "net")) == ("failed", ["a"])
     storage.refused = set()
     assert sync(md, tmp_path / "copy").problems == sync(md).problems == []
-    assert md.resolve("net").version == 1
+    assert md.resolve("net").version == "1"
 
 
 def test_without_free_space_the_upload_is_in_the_foreground(md, monkeypatch, caplog):
     full = shutil.disk_usage(".")._replace(free=0)
     with md.execution("Train") as run, monkeypatch.context() as patch:
         patch.setattr(shutil, "disk_usage", lambda _: full)
-        assert checkpoint(run, "a").version == 1
+        assert checkpoint(run, "a").version == "1"
     assert "too little free space" in caplog.text
 
 
 async def test_an_asyncio_run_waits_for_its_uploads():
     async with synod.connect_async("memory:") as store:
         md = synod.AsyncMetadata(store)
-        await md.define_type("execution", "Train")
+        await md.define_type("Train", kind="execution")
         async with md.execution("Train") as run:
             assert await run.log_artifact(b"a", "a", background=True) is None
         assert (await md.files(run.id))["a"].revision < run.execution.revision
