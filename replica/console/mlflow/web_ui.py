@@ -21,10 +21,11 @@ UI_PATH: Final = "/mlflow-ui"
 """Without a trailing slash, so that the UI's relative URLs lead to the API."""
 
 PAGE_POLICY: Final = (
-    "default-src 'none'; script-src 'self'; worker-src 'self' blob:; connect-src 'self' blob: data:; "
+    "default-src 'none'; script-src 'self' 'unsafe-eval'; worker-src 'self' blob:; connect-src 'self' blob: data:; "
     "img-src 'self' data: blob:; media-src 'self' data: blob:; font-src 'self' data:; manifest-src 'self'; "
     "style-src 'self' 'unsafe-inline'; frame-src 'self'; form-action 'self'; frame-ancestors 'none'; base-uri 'none'"
 )
+"""No inline script runs. The parallel coordinates plot compiles its WebGL calls with ``eval``."""
 
 PREVIEW_POLICY: Final = (
     "sandbox allow-scripts; default-src https: data: blob: 'unsafe-inline' 'unsafe-eval'; frame-ancestors 'self'"

@@ -63,6 +63,7 @@ def test_a_damaged_body_is_decoded_or_rejected():
         {**JSON, "origin": "https://example.org"},
         {**JSON, "origin": "null"},
         {**JSON, "sec-fetch-site": "same-site"},
+        {**JSON, "sec-fetch-site": "same-origin"},
         {"content-type": "text/plain"},
         {"content-type": "application/x-www-form-urlencoded"},
     ],
