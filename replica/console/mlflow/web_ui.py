@@ -40,6 +40,7 @@ onmessage = async ({ source, data }) => {
 };
 </script>"""
 
+_OWN_SCRIPTS: Final = '<script src="static/mlflow-previews.js"></script><script src="static/mlflow-defaults.js"></script>'
 _BUILD: Final = "server/js/build"
 _HASHED_NAME: Final = re.compile(r"\.[0-9a-f]{8,}\.")
 
@@ -68,7 +69,7 @@ class WebUi:
     def __init__(self, build: Path) -> None:
         self._build = build
         index = (build / "index.html").read_text(encoding="utf-8")
-        self._index = index.replace("<script", '<script src="static/mlflow-previews.js"></script><script', 1)
+        self._index = index.replace("<script", f"{_OWN_SCRIPTS}<script", 1)
 
     @property
     def public_routes(self) -> list[BaseRoute]:

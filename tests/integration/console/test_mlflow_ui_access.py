@@ -54,7 +54,7 @@ async def statuses(client, headers):
 
 
 async def test_only_the_consoles_own_page_acts_with_the_visitors_rights(client):
-    for token, expected in (("read-secret", [200, 200, 403]), ("write-secret", [200] * 3)):
+    for token, expected in (("write-secret", [200] * 3), ("read-secret", [200, 200, 403])):
         await submit(client, "/sign-in", token=token)
         for headers in OWN_PAGE:
             assert await statuses(client, headers) == expected, headers
@@ -67,7 +67,7 @@ async def test_only_the_consoles_own_page_acts_with_the_visitors_rights(client):
 async def test_the_ui_needs_a_sign_in_and_guards_its_previews(client):
     link = "/mlflow-link?route=/models/a%2520b%3Fx=1"
     assert [(await client.get(path)).status_code for path in ("/mlflow-ui", link)] == [401, 401]
-    await submit(client, "/sign-in", token="read-secret")
+    await submit(client, "/sign-in", token="write-secret")
     assert (await client.get(link)).headers["location"] == "/mlflow-ui#/models/a%20b?x=1"
     assert 'href="/mlflow-ui"' in (await client.get("/runs")).text
     scripts = re.findall(r'src="(.*?)"', (await client.get("/mlflow-ui")).text)
@@ -79,5 +79,5 @@ async def test_the_ui_needs_a_sign_in_and_guards_its_previews(client):
 
 
 def test_a_directory_without_the_ui_is_refused_at_the_start(tmp_path):
-    with pytest.raises(InvalidArgument, match=r"web UI is not in .* mlflow$"):
+    with pytest.raises(InvalidArgument, match=r"web UI is not in .* install it here"):
         create_app(Settings(endpoints="memory:", artifacts=str(tmp_path), mlflow_ui=str(tmp_path)))

@@ -13,8 +13,11 @@ from graphql import (
     FragmentSpreadNode,
     GraphQLError,
     InlineFragmentNode,
+    Lexer,
     OperationDefinitionNode,
     SelectionSetNode,
+    Source,
+    TokenKind,
     parse,
 )
 
@@ -23,7 +26,7 @@ ALIAS_CHARACTERS_MAX: Final = 64
 """A response repeats an alias for each item of a list."""
 
 DEPTH_MAX: Final = 12
-"""Of fields and fragments. The deepest field of the schema is at level 6."""
+"""Of fields, fragments and values. The deepest field of the schema is at level 6."""
 
 COUNTS_MAX: Final = {"fields": 300, "root fields": 10, "aliases": 10, "fragments": 30}
 """With fragments expanded. The web UI's largest query has about 85 fields."""
@@ -33,10 +36,8 @@ _TOO_DEEP: Final = f"A query may be nested at most {DEPTH_MAX} levels deep."
 
 def parse_query(text: str) -> DocumentNode:
     """Parse a query that is within the limits. Raises `GraphQLError`."""
-    try:
-        document = parse(text, no_location=True, max_tokens=TOKENS_MAX)
-    except RecursionError:
-        raise GraphQLError(_TOO_DEEP) from None
+    _check_tokens(text)
+    document = parse(text, no_location=True)
     fragments = {each.name.value: each for each in document.definitions if isinstance(each, FragmentDefinitionNode)}
     counts: Counter[str] = Counter()
     expanded: set[int] = set()
@@ -72,6 +73,18 @@ def parse_query(text: str) -> DocumentNode:
         if not isinstance(definition, ExecutableDefinitionNode) or id(definition.selection_set) not in expanded:
             raise GraphQLError("A query may define only operations and the fragments that they use.")
     return document
+
+
+def _check_tokens(text: str) -> None:
+    """Bound the parser's time and its recursion."""
+    lexer, depth = Lexer(Source(text)), 0
+    for _ in range(TOKENS_MAX + 1):
+        if (kind := lexer.advance().kind) is TokenKind.EOF:
+            return
+        depth += (kind in {TokenKind.BRACE_L, TokenKind.BRACKET_L}) - (kind in {TokenKind.BRACE_R, TokenKind.BRACKET_R})
+        if depth > DEPTH_MAX:
+            raise GraphQLError(_TOO_DEEP)
+    raise GraphQLError(f"A query may have at most {TOKENS_MAX} tokens. Split it.")
 
 
 def _check_alias(alias: str) -> None:
