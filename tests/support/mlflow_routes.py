@@ -168,7 +168,9 @@ class Scenario:
         fields = json.loads(Template(json.dumps(SAMPLES[route].fields | changes)).substitute(self.values))
         method, path = route.split()
         path = re.sub(r"{(\w+)(:path)?}", lambda match: fields.pop(match[1]), path)
-        arguments = {"params" if method == "GET" or path == "upload-artifact" else "json": fields}
+        arguments = {"params" if method == "GET" else "json": fields}
+        if path == "upload-artifact":
+            arguments["params"] = fields
         return await client.request(method, path if path.startswith("/") else API + path, **arguments)
 
 

@@ -226,6 +226,8 @@ class MlflowApi:
 
     async def _upload_run_file(self, store: MlflowStore, request: Request, _params: dict[str, str]) -> None:
         wanted = codec.decode(_RunFiles, b"", request.query_params.multi_items(), {})
+        if request.headers.get("content-length") == "0":
+            raise invalid("The request has no body, which must hold the file. Nothing was changed.")
         uri = await _artifact_uri(store, wanted, await store.metadata.revision())
         await self._upload(store, request, {"path": self._proxy.path_below(uri, require("path", wanted.path))})
 

@@ -40,7 +40,9 @@ onmessage = async ({ source, data }) => {
 };
 </script>"""
 
-_OWN_SCRIPTS: Final = '<script src="static/mlflow-previews.js"></script><script src="static/mlflow-defaults.js"></script>'
+_OWN_SCRIPTS: Final = (
+    '<script src="static/mlflow-previews.js"></script><script src="static/mlflow-defaults.js"></script>'
+)
 _BUILD: Final = "server/js/build"
 _HASHED_NAME: Final = re.compile(r"\.[0-9a-f]{8,}\.")
 

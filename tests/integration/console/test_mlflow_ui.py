@@ -51,7 +51,7 @@ async def edit_tag(page):
     await page.click("[aria-label='Edit tags']")
     await page.wait("document.querySelector('[role=dialog]').getAnimations().length === 0", "the dialog")
     await page.type("[role=dialog] input[role=combobox]", "reviewer")
-    await page.wait("(document.querySelector('[class*=select-item-option][title*=reviewer]').click(), true)", "the key")
+    await click_text(page, 'Add tag "reviewer"')
     await page.type("[role=dialog] input[name=value]", "Lovelace\n")
     await click_text(page, "Save tags", "button:enabled")
     await page.wait("!document.body.innerText.includes('Save tags')", "the dialog closes")

@@ -18,7 +18,7 @@ from bench.micro.micro_metadata.mlflow_server import mlflow_server
 from deploy import Cluster
 from replica.client import connect
 from replica.metadata.check import check
-from tests.integration.mlflow.random_calls import RandomCalls
+from tests.integration.mlflow.random_calls import Call, RandomCalls
 from tests.support.mlflow import console_process, mlflow_python
 
 pytestmark = [pytest.mark.peers, pytest.mark.timeout(3600)]
@@ -138,3 +138,55 @@ def test_both_servers_give_the_same_responses(servers):
             differences.append(f"{number} {call.method} {call.path} {str(call.request)[:400]}\n    {difference}")
     assert not differences, f"{len(differences)} differences:\n" + "\n".join(differences[:60])
     assert min(outcomes[each] for each in ("error", "content", "empty")) > CALLS / 10, outcomes
+
+
+RUN_FIELDS = """{
+  __typename info { runName status userId startTime endTime lifecycleStage } experiment { name tags { key } }
+  data { metrics { __typename key value step timestamp modelId } params { key value } }
+  inputs { datasetInputs { tags { key } dataset { name schema } } modelInputs { modelId } }
+  outputs { modelOutputs { step } } modelVersions { name version status description aliases }
+}"""
+GRAPHQL_QUERIES = [
+    '{ mlflowGetRun(input: {runId: "<run>"}) { apiError { code } run ' + RUN_FIELDS + "} }",
+    'mutation { mlflowSearchRuns(input: {experimentIds: ["<exp>"], runViewType: ALL}) { runs ' + RUN_FIELDS + "} }",
+    'mutation { mlflowSearchDatasets(input: {experimentIds: ["<exp>"]}) { datasetSummaries { name context } } }',
+    '{ mlflowGetExperiment(input: {experimentId: "<exp>"}) { experiment { name effectiveTraceArchivalRetention } } }',
+    '{ mlflowListArtifacts(input: {runId: "<run>"}) { nextPageToken files { path isDir fileSize } } }',
+    """{ mlflowSearchModelVersions(input: {filter: "name = 'ui'", maxResults: 5}) { modelVersions { version } } }""",
+    """{ mlflowGetMetricHistoryBulkInterval(input: {runIds: ["<run>", "<longer>"], metricKey: "m", maxResults: 5})
+      { metrics { step value timestamp } } }""",
+    '{ mlflowGetRun(input: {runId: "absent"}) { run { __typename } } }',
+    "{ unknown }",
+]
+
+
+def web_ui_outcomes(server):
+    """Make the calls that only the web UI makes, and yield what must be equal."""
+    server.call(Call("POST", "experiments/create", {"name": "ui"}, "<exp>"))
+    for symbol, steps in (("<run>", 10), ("<longer>", 20)):
+        server.call(
+            Call("POST", "runs/create", {"experiment_id": "<exp>", "run_name": "r", "start_time": steps}, symbol)
+        )
+        metrics = [{"key": "m", "value": step, "timestamp": 1, "step": step} for step in range(steps)]
+        server.call(Call("POST", "runs/log-batch", {"run_id": symbol, "metrics": metrics}))
+    dataset = {"name": "iris", "digest": "1", "source_type": "local", "source": "{}"}
+    server.call(Call("POST", "runs/log-inputs", {"run_id": "<run>", "datasets": [{"dataset": dataset}]}))
+    server.call(Call("POST", "registered-models/create", {"name": "ui"}))
+    version = {"name": "ui", "run_id": "<run>", "source": "mlflow-artifacts:/<exp>/<run>/artifacts/model"}
+    server.call(Call("POST", "model-versions/create", version))
+    for path, content in (("a", b"1"), ("model/a", b"22"), ("empty", b""), ("", b"3"), ("../a", b"4")):
+        query = {"run_uuid": server.ids["<run>"], "path": path}
+        yield server.client.post("/ajax-api/2.0/mlflow/upload-artifact", params=query, content=content).status_code
+    for path in ("a", "./a", "absent", "../a"):
+        response = server.client.get("/model-versions/get-artifact", params={"name": "ui", "version": 1, "path": path})
+        yield response.text if response.is_success else response.status_code
+    for template in GRAPHQL_QUERIES:
+        query = re.sub(r"<\w+>", lambda symbol: server.ids[symbol[0]], template)
+        response = server.client.post("/graphql", json={"query": query}).json()
+        yield [response["data"], bool(response["errors"])]
+
+
+def test_both_servers_answer_the_web_ui_alike(servers):
+    outcomes = enumerate(zip(*map(web_ui_outcomes, servers), strict=True))
+    differences = [first_difference(theirs, ours, str(number)) for number, (theirs, ours) in outcomes]
+    assert not any(differences), "\n".join(filter(None, differences))

@@ -24,7 +24,11 @@ async def test_each_link_leads_to_the_page_of_the_same_thing(console):
 
 
 async def test_a_link_without_a_page_says_why(console):
-    reasons = {"/experiments/0/traces": "--mlflow-ui", "/compare-runs?runs=[[": "JSON", "/models/a/versions/1": "not found"}
+    reasons = {
+        "/experiments/0/traces": "--mlflow-ui",
+        "/compare-runs?runs=[[": "JSON",
+        "/models/a/versions/1": "not found",
+    }
     for route, reason in reasons.items():
         response = await console.get("/mlflow-link", params={"route": route})
         assert response.is_client_error
