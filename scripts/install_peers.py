@@ -186,7 +186,10 @@ PEERS = {
         ("kube-apiserver", "kube-controller-manager", "kubectl", "kubelet", "kube-scheduler", "kube-proxy"),
     ),
     "s3": Peer(install_from_conda_forge, ("seaweedfs==4.18",), ("weed",)),
-    "mlflow": Peer(install_from_pypi, ("mlflow==3.19.0", "scikit-learn", "matplotlib", "psycopg[binary]")),
+    "mlflow": Peer(
+        install_from_pypi,
+        ("mlflow==3.19.0", "scikit-learn", "matplotlib", "psycopg[binary]", "opentelemetry-exporter-otlp-proto-http"),
+    ),
     # Not pinned: a distribution withdraws each build of its browser with the next security update.
     "browser": Peer(install_browser, ("chromium", "chromium-driver"), ("chromium", "chromedriver")),
     # Only slow tests use the following.

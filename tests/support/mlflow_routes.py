@@ -1,5 +1,6 @@
 """A sample request and a budget for every route of MLflow's API, and the entities that the samples name."""
 
+import hashlib
 import json
 import re
 from contextlib import asynccontextmanager
@@ -12,6 +13,7 @@ from replica.console import Settings, create_app
 from replica.console.artifacts.root import ArtifactRoot
 from replica.console.artifacts.tree import RunTrees
 from replica.console.mlflow.api import MlflowApi
+from tests.support.traces import V3, export_request, feedback, location, span, summary
 
 API = "/api/2.0/mlflow/"
 FILES = "/api/2.0/mlflow-artifacts/artifacts"
@@ -38,6 +40,10 @@ HISTORY = RUN | {"metric_key": "m"}
 DATASET = {"dataset": {"name": "d", "digest": "1", "source_type": "s", "source": "s"}}
 MLMODEL = json.dumps({"run_id": "r", "artifact_path": "a", "utc_time_created": "t", "flavors": {}})
 DIRECTORY = "$experiment/$run/artifacts"
+TRACE, TRACES = {"trace_id": "tr-$trace"}, {"trace_ids": ["tr-$trace"]}
+ASSESSED = TRACE | {"assessment_id": "a-old"}
+ASSESSMENT = V3 + "traces/{trace_id}/assessments/{assessment_id}"
+COUNT = {"view_type": "TRACES", "metric_name": "trace_count", "aggregations": [{"aggregation_type": "COUNT"}]}
 
 READS = {
     "GET experiments/get": Sample(1, 4, EXPERIMENT),
@@ -69,6 +75,20 @@ READS = {
     "POST /graphql": Sample(1, 10, {"query": '{ mlflowGetRun(input: {runId: "$run"}) { run { info { runName } } } }'}),
     f"GET {FILES}": Sample(1, 9, {"path": DIRECTORY}),
     f"GET {FILE}": Sample(1, 2, {"path": f"{DIRECTORY}/old.txt"}),
+    "GET traces": Sample(1, 4, EXPERIMENTS),
+    "GET traces/{trace_id}/info": Sample(1, 3, TRACE),
+    "GET get-trace-artifact": Sample(1, 3, {"request_id": "tr-$trace"}),
+    f"GET {V3}get-trace-artifact": Sample(1, 3, {"request_id": "tr-$trace"}),
+    f"GET {V3}traces/{{trace_id}}": Sample(1, 3, TRACE),
+    f"GET {V3}traces/get": Sample(1, 3, TRACE),
+    f"GET {V3}traces/batchGet": Sample(1, 3, TRACES),
+    f"POST {V3}traces/batchGetInfos": Sample(1, 3, TRACES),
+    f"POST {V3}traces/search": Sample(1, 6, {"locations": [location("$experiment")], "filter": "tag.k = 'old'"}),
+    f"POST {V3}traces/metrics": Sample(1, 4, EXPERIMENTS | COUNT),
+    f"POST {V3}traces/calculate-filter-correlation": Sample(
+        1, 6, EXPERIMENTS | {"filter_string1": "status = 'OK'", "filter_string2": "span.name = 'span1'"}
+    ),
+    f"GET {ASSESSMENT}": Sample(1, 3, ASSESSED),
     "GET /api/3.0/mlflow/server-info": Sample(0, 0, {}),
     "GET /version": Sample(0, 0, {}),
     "GET /health": Sample(0, 0, {}),
@@ -118,6 +138,21 @@ WRITES = {
     "POST model-versions/set-tag": Sample(1, 8, VERSION | TAG),
     "DELETE model-versions/delete-tag": Sample(1, 8, VERSION | TAG),
     "POST upload-artifact": Sample(3, 18, RUN | {"path": "posted.txt"}),
+    "POST /v1/traces": Sample(1, 3, export_request(span("$trace", 2))),
+    f"POST {V3}traces": Sample(1, 3, summary("tr-$trace", "$experiment", state="ERROR")),
+    "POST traces": Sample(1, 2, EXPERIMENT),
+    "PATCH traces/{trace_id}": Sample(2, 6, TRACE | {"timestamp_ms": 2000}),
+    "POST traces/link-to-run": Sample(1, 4, TRACES | RUN),
+    "POST traces/link-prompts": Sample(1, 3, TRACE | {"prompt_versions": [VERSION]}),
+    "PATCH traces/{trace_id}/tags": Sample(1, 3, TRACE | TAG),
+    f"PATCH {V3}traces/{{trace_id}}/tags": Sample(1, 3, TRACE | TAG),
+    "DELETE traces/{trace_id}/tags": Sample(1, 3, TRACE | TAG),
+    f"DELETE {V3}traces/{{trace_id}}/tags": Sample(1, 3, TRACE | TAG),
+    "POST traces/delete-traces": Sample(2, 9, EXPERIMENT | {"request_ids": ["tr-$trace"]}),
+    f"POST {V3}traces/delete-traces": Sample(2, 9, EXPERIMENT | {"max_timestamp_millis": 1000}),
+    f"POST {V3}traces/{{trace_id}}/assessments": Sample(1, 3, TRACE | {"assessment": feedback()}),
+    f"PATCH {ASSESSMENT}": Sample(1, 3, ASSESSED | {"assessment": feedback(value=2), "update_mask": "feedback"}),
+    f"DELETE {ASSESSMENT}": Sample(1, 3, ASSESSED),
     f"PUT {FILE}": Sample(2, 13, {"path": f"{DIRECTORY}/new.txt"}),
     f"DELETE {FILE}": Sample(4, 33, {"path": f"{DIRECTORY}/old.txt"}),
 }
@@ -137,10 +172,10 @@ def served_routes():
 
 
 class Scenario:
-    """An experiment, a run with a file, a logged model, and a registered model with two versions."""
+    """An experiment, a run with a file, a trace, a logged model, and a registered model with two versions."""
 
     def __init__(self, name):
-        self.values = {"name": name}
+        self.values = {"name": name, "trace": hashlib.sha256(name.encode()).hexdigest()[:32]}
 
     async def create(self, client):
         """Create the entities, and return the scenario."""
@@ -161,6 +196,11 @@ class Scenario:
         await call(f"PUT {FILE}", path=f"{DIRECTORY}/old.txt")
         directory = logged["model"]["info"]["artifact_uri"].removeprefix("mlflow-artifacts:/")
         await call(f"PUT {FILE}", path=f"{directory}/MLmodel")
+        await call("POST /v1/traces", **export_request(span("$trace")))
+        assessments = [feedback(assessment_id="a-old")]
+        await call(
+            f"POST {V3}traces", **summary("tr-$trace", "$experiment", tags={"k": "old"}, assessments=assessments)
+        )
         return self
 
     async def send(self, client, route, **changes):
@@ -171,6 +211,9 @@ class Scenario:
         arguments = {"params" if method == "GET" else "json": fields}
         if path == "upload-artifact":
             arguments["params"] = fields
+        arguments = {"params" if method == "GET" or path == "upload-artifact" else "json": fields}
+        if path == "/v1/traces":
+            arguments["headers"] = {"x-mlflow-experiment-id": self.values["experiment"]}
         return await client.request(method, path if path.startswith("/") else API + path, **arguments)
 
 

@@ -19,6 +19,8 @@ from replica.console.mlflow.browsers import check_page_access
 from replica.console.mlflow.clients import Admit, ClientPool, tokens_of
 from replica.console.mlflow.endpoint import Endpoint
 from replica.console.mlflow.proxy import ArtifactProxy, to_file_infos
+from replica.console.mlflow.traces import routes as trace_routes
+from replica.console.mlflow.traces.otlp import export_spans
 from replica.console.mlflow.unserved import DISABLED, UI_RESPONSES, unserved_error
 from replica.console.visitors import Visitor
 from replica.datasets.content import errors as content_errors
@@ -35,7 +37,12 @@ BODY_BYTES_MAX: Final = 20 << 20
 
 GRAPHQL_BYTES_MAX: Final = 64 << 10
 
-ENDPOINTS: Final[tuple[Endpoint, ...]] = (*tracking.ENDPOINTS, *logged_models.ENDPOINTS, *registry.ENDPOINTS)
+ENDPOINTS: Final[tuple[Endpoint, ...]] = (
+    *tracking.ENDPOINTS,
+    *logged_models.ENDPOINTS,
+    *registry.ENDPOINTS,
+    *trace_routes.ENDPOINTS,
+)
 
 _PROXY: Final = "/api/2.0/mlflow-artifacts/artifacts"
 _METHODS: Final = ("GET", "POST", "PUT", "PATCH", "DELETE", "OPTIONS")
@@ -131,7 +138,8 @@ class MlflowApi:
     def handlers(self) -> Iterator[tuple[str, str, Handler]]:
         """Yield the method, path and handler of every route that uses the store."""
         for endpoint in self._endpoints():
-            yield endpoint.method, f"/api/2.0/mlflow/{endpoint.path}", _json_handler(endpoint)
+            yield endpoint.method, f"/api/{endpoint.version}/mlflow/{endpoint.path}", _json_handler(endpoint)
+        yield "POST", "/v1/traces", export_spans
         yield "GET", _PROXY, self._list
         yield "GET", _PROXY + "/{path:path}", self._download
         yield "PUT", _PROXY + "/{path:path}", self._upload

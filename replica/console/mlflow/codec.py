@@ -22,6 +22,7 @@ DEPTH_MAX: Final = 16
 
 Message = TypeVar("Message", bound=msgspec.Struct)
 
+_MAP_FIELDS: Final = frozenset({"tags", "metadata", "trace_metadata", "traceMetadata"})
 _CAPITAL: Final = re.compile(r"[A-Z]")
 _MISSING_FIELD: Final = re.compile(r"Object missing required field `(\w+)`")
 
@@ -82,11 +83,16 @@ def _normalized(value: Any, depth: int) -> Any:
         return [_normalized(item, depth - 1) if isinstance(item, dict | list) else item for item in value]
     return {
         name if name.islower() else _snake_case(name): (
-            _normalized(item, depth - 1) if isinstance(item, dict | list) else item
+            _normalized(item, depth - 1) if isinstance(item, dict | list) and not _is_data(name, item) else item
         )
         for name, item in value.items()
         if item is not None
     }
+
+
+def _is_data(name: str, value: object) -> bool:
+    """Return True for a field that holds a map or any JSON value, whose keys are the user's."""
+    return name == "value" or (name in _MAP_FIELDS and isinstance(value, dict))
 
 
 def _without_nulls(value: Any) -> Any:

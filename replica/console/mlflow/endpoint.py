@@ -20,3 +20,5 @@ class Endpoint(NamedTuple):
     """Decoded from the path parameters, the query and the body. A field without a default is required."""
     handler: Callable[[MlflowStore, Any], Awaitable[object]]
     """Returns a struct or a dictionary, whose None values are left out; or None for an empty message."""
+    version: str = "2.0"
+    """Of the API, as in the path."""

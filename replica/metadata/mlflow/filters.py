@@ -49,11 +49,12 @@ _STRING = r"""(?:'(?:''|\\'|[^'])*+'|"(?:""|\\"|[^"])*+")"""
 _PART = rf"(?:\w++|`[^`]*+`|{_STRING})"
 _FIELD: Final = re.compile(rf"\s*+((?!['\d]){_PART}(?:\.{_PART})*+)")
 _OPERATOR: Final = re.compile(
-    r"\s*+([<>=!]++|(?:I?LIKE|(?:NOT\s++)?IN|IS\s++(?:NOT\s++)?NULL)\b)", re.IGNORECASE | re.ASCII
+    r"\s*+([<>=!]++|(?:[IR]?LIKE|(?:NOT\s++)?IN|IS\s++(?:NOT\s++)?NULL)\b)", re.IGNORECASE | re.ASCII
 )
 _NUMBER: Final = re.compile(r"\s*+(-?(?:[0-9]{1,400}(?:\.[0-9]*+)?|\.[0-9]++)(?:[eE][+-]?[0-9]++)?)(?![\w.])")
 _QUOTED: Final = re.compile(rf"\s*+({_STRING})")
 _QUOTED_INTEGER: Final = re.compile(r"""\s*+('[0-9]{1,19}'|"[0-9]{1,19}")""")
+_BEFORE_QUOTE: Final = re.compile(r"""\s*+()(?=['"])""")
 _OPEN: Final = re.compile(r"\s*+(\()")
 _COMMA: Final = re.compile(r"\s*+(,)")
 _CLOSE: Final = re.compile(r"\s*+(\))")
@@ -95,6 +96,8 @@ class Grammar(NamedTuple):
     """Other names of attributes."""
     quoted_numbers: bool = False
     """Whether an integer may be in quotes."""
+    entities: Mapping[str, str] = _ENTITIES
+    """The entity that each prefix of a field stands for."""
 
 
 def parse_filter(source: str | None, grammar: Grammar) -> list[Condition]:
@@ -169,7 +172,7 @@ class _Scanner:
 def _parse_field(scanner: _Scanner, grammar: Grammar) -> Field:
     text = scanner.expect(_FIELD, "a field such as tags.team (conditions are joined only by AND)")
     prefix, dot, key = text.partition(".")
-    entity = _ENTITIES.get(_unquote(prefix)) if dot else ATTRIBUTE
+    entity = grammar.entities.get(_unquote(prefix)) if dot else ATTRIBUTE
     if entity is None:
         raise scanner.error(f"unknown prefix {prefix[:80]!r}; available: {_listed(grammar.operators)}")
     key = _unquote(key if dot else text)
@@ -188,11 +191,13 @@ def _parse_condition(scanner: _Scanner, grammar: Grammar) -> Condition:
     if name in NULLS:
         return Condition(field, name, None)
     numeric = "<" in allowed
+    if numeric and "LIKE" in allowed:  # a field of either type
+        numeric = name not in TEXT | {"RLIKE"} or (name in NUMERIC and scanner.take(_BEFORE_QUOTE) is None)
     if numeric and grammar.quoted_numbers and (quoted := scanner.take(_QUOTED_INTEGER)):
         return Condition(field, name, int(quoted[1:-1]))
     if name not in LISTS:
         value = _parse_value(scanner, numeric=numeric)
-        if name in {"LIKE", "ILIKE"} and len(str(value)) > PATTERN_CHARACTERS_MAX:
+        if name.endswith("LIKE") and len(str(value)) > PATTERN_CHARACTERS_MAX:
             raise scanner.error(f"a pattern has at most {PATTERN_CHARACTERS_MAX} characters")
         return Condition(field, name, value)
     scanner.expect(_OPEN, "a list in parentheses")

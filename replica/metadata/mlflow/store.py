@@ -12,7 +12,10 @@ from replica.metadata.mlflow.run_logger import RunLogger
 from replica.metadata.mlflow.run_reader import RunReader
 from replica.metadata.mlflow.run_search import RunSearch
 from replica.metadata.mlflow.runs import RunStore
+from replica.metadata.mlflow.traces.logger import TraceLogger
+from replica.metadata.mlflow.traces.search import TraceSearch
 from replica.metadata.store import AsyncMetadata
+from replica.metadata.traces.store import TraceStore
 
 
 class MlflowStore:
@@ -33,6 +36,9 @@ class MlflowStore:
         self.reader = RunReader(backend, self.runs)
         self.history = HistoryReader(backend, self.runs)
         self.search = RunSearch(backend, self.experiments, self.reader)
+        self.traces = TraceStore(backend, [artifacts])
+        self.trace_logger = TraceLogger(metadata, self.traces, self.experiments, self.runs)
+        self.trace_search = TraceSearch(self.traces, self.experiments)
         self.locations = Locations(artifacts)
         self.logged_models = LoggedModelStore(backend, self.experiments, self.points, self.locations)
         self.logger = RunLogger(backend, self.runs, self.points, self.logged_models)

@@ -11,7 +11,9 @@ import msgspec
 Progress: TypeAlias = Callable[[str, int, int], object]
 """Called with the current stage, its steps done, and its steps in all."""
 
-Reason: TypeAlias = Literal["grace", "pinned", "layout", "deferred", "unregistered", "legacy", "foreign", "unreachable"]
+Reason: TypeAlias = Literal[
+    "grace", "pinned", "layout", "deferred", "unregistered", "legacy", "foreign", "unreachable", "recent"
+]
 
 REASONS: Final[Mapping[Reason, str]] = {
     "grace": "within the grace period; synod md gc --grace 0 removes them now",
@@ -22,6 +24,7 @@ REASONS: Final[Mapping[Reason, str]] = {
     "legacy": "from an earlier release or an import, so stores may share them; synod md gc --legacy removes them",
     "foreign": "written under another store id; if that store is gone, synod md gc --adopt ID removes them",
     "unreachable": "their storage is out of reach; run synod md gc --artifacts ROOT where it can be written",
+    "recent": "span files of the last hour, whose trace may yet be committed; a later synod md gc removes them",
 }
 """Why files that no artifact needs were left, and what removes them."""
 
@@ -49,6 +52,8 @@ class Deletion(msgspec.Struct, kw_only=True):
     """The labels of the purged versions, by id. Their numbers stay taken."""
     kept: dict[int, str] = {}
     """The objects that were spared, each with the reason."""
+    traces: int = 0
+    """The number of deleted traces."""
     point_bytes: int = 0
     """In a dry run, the stored size of the points of the deleted objects."""
     files: Size = msgspec.field(default_factory=Size)
@@ -110,6 +115,9 @@ def describe_deletion(report: Deletion, shown_max: int = 10) -> Iterator[str]:
     yield from (f"kept: {reason}" for reason in islice(report.kept.values(), shown_max))
     if len(report.kept) > shown_max:
         yield f"and {len(report.kept) - shown_max:,} more are kept"
+    if report.traces:
+        verb = "would delete" if report.dry_run else "deleted"
+        yield f"{verb} {report.traces:,} trace{'' if report.traces == 1 else 's'}"
     if report.point_bytes:
         yield f"would remove {format_bytes(report.point_bytes)} of points"
     if report.files.count:
@@ -117,7 +125,7 @@ def describe_deletion(report: Deletion, shown_max: int = 10) -> Iterator[str]:
     for reason, size in report.files_left.items():
         stores = f" ({', '.join(report.other_stores)})" if reason == "foreign" else ""
         yield f"left {_describe_files(size)}: {REASONS[reason]}{stores}"
-    if not (report.deleted or report.purged or report.files.count or report.files_left):
+    if not (report.deleted or report.purged or report.traces or report.files.count or report.files_left):
         yield "nothing to remove"
 
 

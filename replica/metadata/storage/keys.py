@@ -150,6 +150,7 @@ class Keys:
         self.pins = content + b"P/"
         self.traces = content + b"T/t/"
         self.trace_ids = content + b"T/i/"
+        self.trace_links = content + b"T/l/"
         self.trace_root = content + b"T/root"
         self.trace_terms = content + b"V/"
         self.deletions = content + b"k/"

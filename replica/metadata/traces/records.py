@@ -86,6 +86,10 @@ class TraceTable:
             raise InvalidValue(f"a trace id has 1 to {ID_BYTES_MAX} bytes, not {len(encoded)}")
         return self._keys.trace_ids + encoded
 
+    def links_key(self, trace_id: str) -> bytes:
+        """Return the key of the runs that were linked to a trace before it arrived."""
+        return self._keys.trace_links + trace_id.encode()
+
     def entries(self, record: TraceRecord) -> dict[bytes, bytes]:
         """Return all keys of a trace, with their values."""
         info, experiment = record.info, hexadecimal(record.experiment)

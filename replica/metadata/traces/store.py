@@ -94,9 +94,10 @@ class TraceStore:
                 txn.put(self._keys.trace_root, self.files.roots[0].encode())
             return after, created
 
+        keys = [self.table.id_key(trace_id), self.table.links_key(trace_id), *prefetch]
         # A client sends the parts of a trace concurrently. Queueing them is cheaper than their conflicts.
         async with self._locks.setdefault(trace_id, asyncio.Lock()):
-            record, created = await self._db.transact(None, build, prefetch=[self.table.id_key(trace_id), *prefetch])
+            record, created = await self._db.transact(None, build, prefetch=keys)
         self._root_recorded |= created
         return record
 

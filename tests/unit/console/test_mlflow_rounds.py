@@ -134,7 +134,10 @@ async def play(site, name, route, missed, client):
         await scenario.send(site.other, written, **changes)
     responses = [await scenario.send(client, route), *[await scenario.send(site.other, read) for read in STATE]]
     assert missed != "creation" or responses[0].is_success, responses[0].text
-    return [re.sub(rf"{name}|[0-9a-f]{{32}}|[0-9]{{13,}}", "_", response.text) for response in responses]
+    return [
+        re.sub(rf"{name}|[0-9a-f]{{32}}|[0-9]{{13,}}|T[0-9:.]+Z|[0-9-]{{10}}(?=T)", "_", response.text)
+        for response in responses
+    ]
 
 
 @pytest.mark.parametrize(

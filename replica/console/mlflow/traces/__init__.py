@@ -1,0 +1,1 @@
+"""The routes of traces: MLflow's REST calls, and OpenTelemetry's protocol."""

@@ -1,0 +1,1 @@
+"""MLflow's rules for traces: logging, assessments, search and metrics."""

@@ -1,0 +1,179 @@
+"""`TraceSearch`: finds traces. In the order of time it stops when the page is full; in any other it reads all."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import suppress
+from typing import Final
+
+import msgspec
+
+from replica.datasets.content.errors import NoData
+from replica.metadata.mlflow.errors import invalid
+from replica.metadata.mlflow.experiments import ExperimentStore
+from replica.metadata.mlflow.filters import ATTRIBUTE, Order, parse_filter
+from replica.metadata.mlflow.mapping import experiment_id_of
+from replica.metadata.mlflow.paging import (
+    SortKey,
+    decode_token,
+    paginate,
+    position_after,
+    sort_items,
+    validate_max_results,
+)
+from replica.metadata.mlflow.traces.query import DEFAULT_ORDER, GRAMMAR, TIME, TraceFilter, getter, parse_orders
+from replica.metadata.mlflow.validation import validate_count
+from replica.metadata.traces.files import UPLOADED_SPANS, merge_spans
+from replica.metadata.traces.model import SESSION, SIZE_STATS, Span, TraceRecord, parse_json
+from replica.metadata.traces.records import OVERFLOW, PAGE_RECORDS, SESSION_ASSESSED, TIME_MS_MAX, position
+from replica.metadata.traces.store import TraceStore, map_concurrently, split_by_size
+
+PAGE_TRACES_MAX: Final = 500
+EXPERIMENTS_MAX: Final = 1000
+
+
+class _UploadedSpans(msgspec.Struct):
+    spans: list[Span]
+
+
+def expected_spans(record: TraceRecord) -> int:
+    """Return the number of spans that a complete trace has at least."""
+    match parse_json(record.info.metadata.get(SIZE_STATS)):
+        case {"num_spans": int(count)}:
+            return max(count, 1)
+    return 1
+
+
+class TraceSearch:
+    """Reads traces. Methods raise `MlflowError`."""
+
+    def __init__(self, traces: TraceStore, experiments: ExperimentStore) -> None:
+        self._traces, self._table, self._experiments = traces, traces.table, experiments
+
+    async def read(self, trace_ids: Sequence[str]) -> list[tuple[str, TraceRecord]]:
+        """Return the traces that exist, each with MLflow's id of its experiment."""
+        records, revision = await self._table.read(trace_ids)
+        found = await self._experiments.among([record.experiment for record in records], revision)
+        return [(experiment_id_of(found[each.experiment]), each) for each in records if each.experiment in found]
+
+    async def spans(self, record: TraceRecord) -> list[Span]:
+        """Return a trace's spans. If OTLP has not brought them all, the client may have uploaded them as a file."""
+        spans, files = await self._traces.spans(record), self._traces.files
+        if len(spans) < expected_spans(record):
+            with suppress(NoData, ValueError, RecursionError):  # MLflow 2 has another format, which its client reads
+                content = await asyncio.to_thread(files.read, f"{files.upload_directory(record)}/{UPLOADED_SPANS}")
+                return merge_spans(msgspec.json.decode(content, type=_UploadedSpans).spans + spans)
+        return spans
+
+    async def locate(self, experiment_ids: Sequence[str]) -> tuple[dict[int, str], int]:
+        """Return MLflow's ids of the experiments that exist by native id, and the newest revision."""
+        validate_count("experiments", len(experiment_ids), EXPERIMENTS_MAX)
+        revision = await self._traces.backend.db.revision()
+        found = await map_concurrently(lambda each: self._experiments.find(each, revision), experiment_ids)
+        return {each.id: experiment_id_of(each) for each in found if each is not None}, revision
+
+    async def search(
+        self, experiment_ids: Sequence[str], source: str, order_by: Sequence[str], max_results: int, token: str | None
+    ) -> tuple[list[tuple[str, TraceRecord]], str | None]:
+        """Return a page of traces as `read` does, and the token of the next."""
+        validate_max_results(max_results, PAGE_TRACES_MAX)
+        wanted, orders = TraceFilter(parse_filter(source, GRAMMAR)), parse_orders(order_by)
+        by_time = orders[0].field == TIME
+        bounds = _resume(wanted, orders, token) if token and by_time else _bounds(wanted)
+        experiments, revision = await self.locate(experiment_ids)
+        keys = [_sort_key(order, experiments) for order in orders]
+        size = min(max(max_results + 2, 64 if source else 0), PAGE_RECORDS) if by_time else PAGE_RECORDS
+        reverse = by_time and not orders[0].descending
+        best: list[TraceRecord] = []
+
+        async def consume(stream: AsyncIterator[list[TraceRecord]]) -> None:
+            async for page in stream:
+                matches = sort_items(await self._select(wanted, page), keys)
+                best[:] = sort_items(best + matches[position_after(matches, keys, token) :], keys)[: max_results + 1]
+                if by_time and page and len(best) > max_results and _is_past(page[-1], best[-1], orders):
+                    return
+
+        streams = await self._streams(experiments, wanted, bounds, revision, page=size, reverse=reverse)
+        await map_concurrently(consume, streams)
+        records, token = paginate(best, keys, max_results, None)
+        return [(experiments[record.experiment], record) for record in records], token
+
+    async def matching(
+        self, experiments: Mapping[int, str], wanted: TraceFilter, revision: int
+    ) -> AsyncIterator[list[TraceRecord]]:
+        """Yield all matches, in no particular order."""
+        for stream in await self._streams(experiments, wanted, _bounds(wanted), revision):
+            async for page in stream:
+                yield await self._select(wanted, page)
+
+    async def with_spans(self, records: Sequence[TraceRecord]) -> AsyncIterator[tuple[TraceRecord, list[Span]]]:
+        """Yield each record with its spans, of which few are in memory at once."""
+        for group in split_by_size(records):
+            for pair in zip(group, await map_concurrently(self.spans, group), strict=True):
+                yield pair
+
+    async def _streams(
+        self,
+        experiments: Mapping[int, str],
+        wanted: TraceFilter,
+        bounds: tuple[bytes, bytes],
+        revision: int,
+        *,
+        page: int = PAGE_RECORDS,
+        reverse: bool = False,
+    ) -> list[AsyncIterator[list[TraceRecord]]]:
+        """Return disjoint streams of candidates, each with its pages in the order of time."""
+
+        async def by_id(trace_ids: list[str]) -> AsyncIterator[list[TraceRecord]]:
+            records, _ = await self._table.read(list(filter(None, trace_ids)), revision)
+            yield [record for record in records if record.experiment in experiments]
+
+        if (sessions := wanted.session_assessments) is not None:
+            always = position(TIME_MS_MAX), position(-1)
+            for experiment, having in ((each, term) for each in experiments for term in (SESSION_ASSESSED, OVERFLOW)):
+                async for records in self._table.scan(experiment, always, revision, having=having):
+                    for info in (record.info for record in records if record.info.metadata.get(SESSION)):
+                        shared = (each for each in info.assessments if SESSION in each.metadata)
+                        sessions.setdefault(info.metadata[SESSION], []).extend(shared)
+        if wanted.ids is not None:
+            return [by_id(wanted.ids)]
+        return [
+            self._table.scan(experiment, bounds, revision, having=having, reverse=reverse, page=page)
+            for experiment in experiments
+            for having in ((wanted.term, OVERFLOW) if wanted.term else (b"",))
+        ]
+
+    async def _select(self, wanted: TraceFilter, records: Sequence[TraceRecord]) -> list[TraceRecord]:
+        matches = [record for record in records if wanted.matches(record.info)]
+        if not wanted.span_tests:
+            return matches
+        return [record async for record, spans in self.with_spans(matches) if any(map(wanted.matches_span, spans))]
+
+
+def _bounds(wanted: TraceFilter) -> tuple[bytes, bytes]:
+    return position(wanted.latest_ms), position(wanted.earliest_ms - 1)
+
+
+def _resume(wanted: TraceFilter, orders: list[Order], token: str) -> tuple[bytes, bytes]:
+    """Return the positions that remain after a page of a search in the order of time."""
+    (first, last), (time_ms, second, *_) = _bounds(wanted), decode_token(token, len(orders))
+    if not isinstance(time_ms, int):
+        raise invalid("Invalid page token: it belongs to a search with another order.")
+    if orders[0].descending:
+        return max(first, position(time_ms, str(second) if orders == DEFAULT_ORDER else "")), last
+    return first, min(last, position(time_ms - 1))
+
+
+def _is_past(scanned: TraceRecord, worst: TraceRecord, orders: list[Order]) -> bool:
+    """Return True if no trace that a scan reaches after ``scanned`` can sort before ``worst``."""
+    if scanned.info.time_ms == worst.info.time_ms:
+        return orders == DEFAULT_ORDER and scanned.info.trace_id >= worst.info.trace_id
+    return (scanned.info.time_ms < worst.info.time_ms) == orders[0].descending
+
+
+def _sort_key(order: Order, experiments: Mapping[int, str]) -> SortKey[TraceRecord]:
+    if order.field == (ATTRIBUTE, "experiment_id"):
+        return (lambda record: int(experiments[record.experiment])), order.descending
+    read = getter(order.field)
+    return (lambda record: read(record.info)), order.descending
