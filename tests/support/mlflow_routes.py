@@ -211,7 +211,6 @@ class Scenario:
         arguments = {"params" if method == "GET" else "json": fields}
         if path == "upload-artifact":
             arguments["params"] = fields
-        arguments = {"params" if method == "GET" or path == "upload-artifact" else "json": fields}
         if path == "/v1/traces":
             arguments["headers"] = {"x-mlflow-experiment-id": self.values["experiment"]}
         return await client.request(method, path if path.startswith("/") else API + path, **arguments)
