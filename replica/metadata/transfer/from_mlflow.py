@@ -1,39 +1,49 @@
-"""Import of an MLflow SQLite database or file store. It needs no MLflow, and does not modify the source.
+"""Import of MLflow's PostgreSQL or SQLite database, or its file store. It needs no MLflow, and only reads the source.
 
 Everything is stored as `replica.metadata.mlflow` stores it, so MLflow's client reads the same ids and values as before.
 An MLflow store has no identity of its own, so each entity is recognized separately: a run or logged model by its id, an
-experiment by its id and creation time, and a registered model by its name and creation time. Every step adds only what
-is missing, which makes the import idempotent and resumable. Only experiments and model names are kept in memory.
+experiment by its id and creation time, and a registered model by its name and creation time. Every step writes only
+what differs, which makes the import idempotent and resumable. Only experiments and models are kept in memory.
 """
 
 from __future__ import annotations
 
+import asyncio
+import os
+import re
 import sqlite3
-from collections.abc import Callable
-from contextlib import closing
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, closing
 from pathlib import Path
 from typing import NamedTuple
 
 from replica.metadata.mlflow import MlflowStore
 from replica.metadata.store import AsyncMetadata
+from replica.metadata.traces.store import open_traces
 from replica.metadata.tracking.settings import artifact_location
 from replica.metadata.transfer.databases import open_database
 from replica.metadata.transfer.files import TransferFileError
 from replica.metadata.transfer.mlflow.artifacts import ArtifactCopier
+from replica.metadata.transfer.mlflow.baselines import Baselines
 from replica.metadata.transfer.mlflow.directory import load_directory
 from replica.metadata.transfer.mlflow.experiments import ExperimentImporter
 from replica.metadata.transfer.mlflow.job import ImportJob
 from replica.metadata.transfer.mlflow.logged_models import LoggedModelImporter
+from replica.metadata.transfer.mlflow.moves import MovedFiles
+from replica.metadata.transfer.mlflow.postgresql_url import SCHEME, PostgresqlUrl, parse_url
 from replica.metadata.transfer.mlflow.registry import RegistryImporter
 from replica.metadata.transfer.mlflow.runs import RunImporter
-from replica.metadata.transfer.mlflow.source import REQUIRED_TABLES, SourceDatabase
+from replica.metadata.transfer.mlflow.schema import REQUIRED_TABLES
+from replica.metadata.transfer.mlflow.source import SourceDatabase, prepare_tables
+from replica.metadata.transfer.mlflow.traces import TraceImporter
+from replica.metadata.transfer.mlflow.versions import VersionImporter
 from replica.metadata.transfer.report import ImportReport
 
 
 class MlflowSource(NamedTuple):
     """An MLflow store to import, from `read_mlflow`."""
 
-    path: Path
+    path: Path | PostgresqlUrl
     artifacts: str | None = None
     copy_artifacts: bool = False
     proxied_from: str | None = None
@@ -45,16 +55,21 @@ def read_mlflow(
     """Name an MLflow store for `import_records`. Raises `TransferFileError` if there is none.
 
     Args:
-        place: ``sqlite:///FILE``, a file, a directory, or ``file:PATH``.
+        place: ``postgresql[+DRIVER]://…``, ``sqlite:///FILE``, a file, a directory, or ``file:PATH``.
         artifacts: this store's artifact root; by default ``SYNOD_ARTIFACTS``, or a local directory.
         copy_artifacts: copy the files of runs and logged models into that root.
         proxied_from: where MLflow's server kept the files of ``mlflow-artifacts:`` URIs; by default the directory
-            ``mlartifacts`` beside the store.
+            ``mlartifacts`` beside the store, or for PostgreSQL in the working directory.
     """
-    if "://" in place and not place.startswith(("file://", "sqlite:///")):
-        scheme = place.partition("://")[0]  # the rest may hold a password
+    if SCHEME.match(place):
+        return MlflowSource(parse_url(place), artifacts, copy_artifacts, proxied_from)
+    place = re.sub(r"^sqlite\+\w+:///", "sqlite:///", place)
+    is_local = place.startswith(("file:", "sqlite:///")) or os.path.exists(place)
+    if not is_local and re.search(r"://|:.*@|password *=", place):
+        scheme = re.split(r"[^\w+]", place)[0]  # the rest may hold a password
         raise TransferFileError(
-            f"{scheme}://…: expected an MLflow directory or sqlite:///FILE; copy the data there first"
+            f"{scheme}…: expected postgresql://…, sqlite:///FILE or an MLflow directory; "
+            "copy the tables of another database into a SQLite file first"
         )
     path = Path(place.removeprefix("sqlite:///").removeprefix("file://").removeprefix("file:"))
     if not path.is_file() and (place.startswith("sqlite:") or not path.is_dir()):
@@ -68,23 +83,57 @@ async def import_mlflow(
     """Import an MLflow store. Raises `TransferFileError` if it cannot be read."""
     path = source.path
     try:
-        with closing(load_directory(path) if path.is_dir() else open_database(path)) as db:
-            tables = SourceDatabase(db)
+        async with _open(path) as tables:
             if missing := REQUIRED_TABLES.difference(tables.tables):
                 raise TransferFileError(f"{path}: not an MLflow database: there is no table {min(missing)!r}")
             store = MlflowStore(metadata, source.artifacts or artifact_location())
             return await _import(ImportJob(store, tables, progress), source)
     except sqlite3.Error as error:
+        if getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_FULL:
+            raise TransferFileError(f"{path}: its temporary copy does not fit; set TMPDIR to a larger disk") from None
         raise TransferFileError(f"{path}: it cannot be read as MLflow's database: {error}") from None
 
 
+@asynccontextmanager
+async def _open(path: Path | PostgresqlUrl) -> AsyncIterator[SourceDatabase]:
+    """Take a snapshot of a store."""
+    if isinstance(path, PostgresqlUrl):
+        from replica.metadata.transfer.mlflow.postgresql import open_postgresql
+
+        async with open_postgresql(path) as tables:
+            yield tables
+    else:
+        db, tables = await asyncio.to_thread(_load, path)
+        with closing(db):
+            yield tables
+
+
+def _load(path: Path) -> tuple[sqlite3.Connection, SourceDatabase]:
+    db = load_directory(path) if path.is_dir() else open_database(path)
+    try:
+        if not path.is_dir():
+            prepare_tables(db)
+        return db, SourceDatabase(db)
+    except BaseException:
+        db.close()
+        raise
+
+
 async def _import(job: ImportJob, source: MlflowSource) -> ImportReport:
-    proxied_from = source.proxied_from or str(source.path.resolve().parent / "mlartifacts")
-    copier = ArtifactCopier(job, proxied_from, enabled=source.copy_artifacts)
-    experiments = ExperimentImporter(job, copier)
-    registry = RegistryImporter(job)
-    logged = LoggedModelImporter(job, experiments, registry, copier)
-    runs = RunImporter(job, experiments, copier)
+    path = source.path.resolve() if isinstance(source.path, Path) else None
+    proxied_from = source.proxied_from or str((path.parent if path else Path.cwd()) / "mlartifacts")
+    moves = MovedFiles(job.source, path)
+    job.report.renamed += [
+        f"the files in {old} are now in {new}" for old, new in moves.roots.items() if old != str(new)
+    ]
+    baselines = Baselines(job, str(path or source.path))
+    copier = ArtifactCopier(job, proxied_from, moves, enabled=source.copy_artifacts)
+    experiments = ExperimentImporter(job, baselines, copier)
+    registry = RegistryImporter(job, baselines)
+    logged = LoggedModelImporter(job, baselines, experiments, registry, copier)
+    runs = RunImporter(job, baselines, experiments, registry, copier)
+    trace_store = await open_traces(job.backend, source.artifacts)
+    traces = TraceImporter(job, baselines, trace_store, experiments=experiments, registry=registry, copier=copier)
     # Each step refers only to what the earlier ones have stored.
     await experiments.import_experiments()
     await registry.import_models()
@@ -92,7 +141,8 @@ async def _import(job: ImportJob, source: MlflowSource) -> ImportReport:
     await runs.import_runs()
     await runs.link_parents()
     await experiments.remove_former_datasets()
-    await registry.import_versions()
+    await VersionImporter(job, baselines, registry, moves).import_versions()
+    await traces.import_traces()
     await job.metadata.backend.merger.merge_idle(await job.metadata.revision())
     copier.finish()
     return job.finish()

@@ -8,6 +8,7 @@ execution, but this store has one edge in each direction, so the rest are counte
 from __future__ import annotations
 
 import base64
+import re
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing, suppress
@@ -32,7 +33,14 @@ from replica.metadata.model import (
 )
 from replica.metadata.properties import PROPERTIES_MAX, PROPERTY_NAME_BYTES_MAX
 from replica.metadata.storage.codec import encode
-from replica.metadata.transfer.databases import count_rows, open_database
+from replica.metadata.transfer.databases import (
+    ColumnType,
+    column_names,
+    convert_columns,
+    count_rows,
+    ensure_index,
+    open_database,
+)
 from replica.metadata.transfer.files import TransferFileError
 from replica.metadata.transfer.records import (
     EdgeRecord,
@@ -71,6 +79,14 @@ OVERFLOW: Final = "mlmd.more"
 
 PROPERTIES_BYTES_MAX: Final = OBJECT_BYTES_MAX - (16 << 10)
 
+_ID_COLUMN: Final = re.compile(r"(?!external_)(\w+_)?id|type")
+_COLUMN_TYPES: Final[dict[str, ColumnType]] = {
+    **dict.fromkeys(("bool_value", "is_custom_property", "is_index_step"), "boolean"),
+    **dict.fromkeys(("int_value", "step_index", "data_type", "type_kind", "state", "last_known_state"), "integer"),
+    **dict.fromkeys(("create_time_since_epoch", "last_update_time_since_epoch"), "integer"),
+    "double_value": "number",
+}
+
 
 def read_mlmd(path: Path) -> Iterator[SourceRecord]:
     """Yield the records of a database. Raises `TransferFileError`."""
@@ -82,6 +98,11 @@ def read_mlmd(path: Path) -> Iterator[SourceRecord]:
             missing = {"Type", "TypeProperty", "Artifact", "Execution", "Context", "Event"} - tables
             if missing:
                 raise TransferFileError(f"{path}: not an ML Metadata database: there is no table {min(missing)!r}")
+            for table in tables:
+                ids = [name for name in column_names(db, table) if _ID_COLUMN.fullmatch(name)]
+                if convert_columns(db, table, _COLUMN_TYPES | dict.fromkeys(ids, "integer")):
+                    for name in ids:
+                        ensure_index(db, table, name)
             yield from _rows(db)
     except sqlite3.Error as error:
         raise TransferFileError(f"{path}: it cannot be read as ML Metadata's database: {error}") from None

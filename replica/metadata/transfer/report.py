@@ -29,3 +29,6 @@ class ImportReport(msgspec.Struct, kw_only=True):
     """The conflicts between the two stores, and how each was resolved."""
     tables: dict[str, TableCount] = {}
     """For an import from MLflow, every table of the source."""
+    updated: Counter[str] = msgspec.field(default_factory=Counter)
+    removed: Counter[str] = msgspec.field(default_factory=Counter)
+    """What a repeated import from MLflow changed and deleted, because MLflow had."""

@@ -138,8 +138,8 @@ class ModelVersionStore:
             for other in await self._backend.reader.read_stored(others[:ARCHIVED_PER_TRANSACTION], txn.revision):
                 assert isinstance(other, Artifact)
                 txn.require_unchanged(self._keys.object(other.id), other.revision)
-                await self._set_stage(txn, other, mapping.ARCHIVED_STAGE, time_ms)
-            await self._set_stage(txn, version, stage, time_ms)
+                await self.write_stage(txn, other, mapping.ARCHIVED_STAGE, time_ms)
+            await self.write_stage(txn, version, stage, time_ms)
             # Every transition writes the model's context, so two of them conflict.
             await self._models.touch(txn, asset, time_ms)
             return len(others) > ARCHIVED_PER_TRANSACTION
@@ -185,7 +185,8 @@ class ModelVersionStore:
         txn.require_unchanged(self._keys.object(version.id), version.revision)
         return asset, version
 
-    async def _set_stage(self, txn: TransactionBuilder, version: Artifact, stage: str, time_ms: int) -> None:
+    async def write_stage(self, txn: TransactionBuilder, version: Artifact, stage: str, time_ms: int) -> None:
+        """Add a version's new stage to a transaction that has read the version."""
         tag = stage if stage in mapping.ACTIVE_STAGES else None
         await write_first_tags(self._backend, txn, version.id, {mapping.STAGE_TAG: tag})
         await self._write(txn, version, time_ms, state=ARCHIVED if stage == mapping.ARCHIVED_STAGE else PUBLISHED)

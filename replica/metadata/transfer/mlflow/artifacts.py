@@ -6,7 +6,7 @@ import asyncio
 import os
 import tempfile
 from collections import Counter
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING
 
 from replica.datasets.content.errors import ContentError, NoData, UnsafeName
@@ -16,6 +16,7 @@ from replica.metadata.mlflow.files import record_upload
 from replica.metadata.mlflow.mapping import PROXY
 from replica.metadata.mlflow.models.locations import Locations, is_inside, proxied_path
 from replica.metadata.transfer.mlflow.job import ImportJob, is_name
+from replica.metadata.transfer.mlflow.moves import MovedFiles
 
 if TYPE_CHECKING:
     from replica.datasets.content.manifest import File
@@ -28,7 +29,8 @@ class _DirectoryNotFound(Exception):
 class ArtifactCopier:
     """Copies directories of artifacts, if it is ``enabled``. A file that cannot be copied is reported."""
 
-    def __init__(self, job: ImportJob, proxied_from: str, *, enabled: bool) -> None:
+    def __init__(self, job: ImportJob, proxied_from: str, moves: MovedFiles, *, enabled: bool) -> None:
+        self.moves = moves
         self._job = job
         self.enabled = enabled
         self._theirs, self._ours = Locations(proxied_from), job.store.locations
@@ -42,6 +44,7 @@ class ArtifactCopier:
 
         A proxied directory keeps its URI. Any other goes to ``path`` in the root, if all of it can be copied.
         """
+        uri = self.moves.locate(uri)
         if not self.enabled or not uri:
             return uri, []
         proxied = proxied_path(uri) is not None
@@ -68,6 +71,16 @@ class ArtifactCopier:
                 return new_uri, files
         self._job.report.left_out[f"directories of artifacts: {problem}"] += 1
         return uri, []
+
+    async def read(self, uri: str, name: str, size_max: int) -> bytes:
+        """Return a file of a directory, even if copying is not enabled. Raises `ContentError` or `OSError`."""
+        uri = self.moves.locate(uri)
+        with suppress(NoData, FileNotFoundError):
+            return await asyncio.to_thread(_read_file, self._theirs, uri, name, size_max)
+        if proxied_path(uri) is not None:  # the artifact root may be the old server's
+            with suppress(NoData, FileNotFoundError):
+                return await asyncio.to_thread(_read_file, self._ours, uri, name, size_max)
+        raise NoData(f"it is not in {self._theirs.to_native(uri) or uri}")
 
     def finish(self) -> None:
         """Report it if no proxied directory was found at all, which suggests that they are somewhere else."""
@@ -120,3 +133,15 @@ def _exists(file: Source) -> bool:
     except NoData:
         return False
     return True
+
+
+def _read_file(locations: Locations, uri: str, name: str, size_max: int) -> bytes:
+    if not (native := locations.to_native(uri)) or locations.escapes(uri):
+        raise ContentError(f"{uri!r} is a kind of location that cannot be read")
+    directory = Source(native)
+    file = directory.child(name)
+    if file.path is not None and directory.path is not None and not is_inside(file.path, directory.path):
+        raise UnsafeName(f"{file.path} is a symbolic link that leaves its directory")
+    if (file.size() or 0) > size_max:
+        raise ContentError(f"it exceeds {size_max >> 20} MiB")
+    return b"".join(file.stream())

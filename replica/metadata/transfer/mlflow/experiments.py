@@ -7,24 +7,35 @@ the imported one is renamed.
 from __future__ import annotations
 
 from contextlib import suppress
+from typing import Any
 
 from replica.metadata.errors import NotFound, UnitTooLarge, UnknownType
 from replica.metadata.mlflow import mapping
 from replica.metadata.mlflow.entities import ACTIVE, DELETED, Dataset, Experiment
 from replica.metadata.mlflow.models.locations import proxied_path
-from replica.metadata.model import DATASET_REFERENCE_TYPE, EXPERIMENT, NAME_BYTES_MAX, AnyObject, Artifact, Context
+from replica.metadata.model import (
+    DATASET_REFERENCE_TYPE,
+    EXPERIMENT,
+    NAME_BYTES_MAX,
+    AnyObject,
+    Artifact,
+    Context,
+    now_ms,
+)
 from replica.metadata.properties import merge_properties
 from replica.metadata.transfer.mlflow.artifacts import ArtifactCopier
+from replica.metadata.transfer.mlflow.baselines import Baselines, Merge, prefixed
 from replica.metadata.transfer.mlflow.job import ImportJob, fingerprint, shorten
+from replica.metadata.transfer.mlflow.moves import has_moved
 from replica.metadata.transfer.mlflow.source import Row
 
 
 class ExperimentImporter:
     """Imports experiments and data sets, and maps their ids."""
 
-    def __init__(self, job: ImportJob, copier: ArtifactCopier) -> None:
+    def __init__(self, job: ImportJob, baselines: Baselines, copier: ArtifactCopier) -> None:
         self._job, self._experiments = job, job.store.experiments
-        self._copier = copier
+        self._baselines, self._copier = baselines, copier
         self._contexts: dict[str, Context] = {}
 
     def context(self, experiment_id: object) -> Context | None:
@@ -34,7 +45,17 @@ class ExperimentImporter:
     async def import_experiments(self) -> None:
         """Import all experiments, then all data sets."""
         job = self._job
-        await job.each(job.source.scan("experiments"), self._import_experiment, width=1)
+        rows = {self._origin(row).hex(): row for row in job.source.scan("experiments")}
+        # Deletions and renames come first, because they free names.
+        known = set()
+        async for merge in self._baselines.imported("experiments"):
+            if merge.identity in rows:
+                known.add(merge.identity)
+                await self._release_name(rows[merge.identity], merge)
+            else:
+                await self._remove(merge)
+        ordered = [rows[each] for each in sorted(rows, key=lambda each: each not in known)]
+        await job.each(ordered, self._import_experiment, width=1)
         await job.each(job.source.scan("datasets"), self._import_dataset, width=1)
 
     async def dataset(self, dataset_uuid: str) -> int | None:
@@ -42,22 +63,76 @@ class ExperimentImporter:
         value = await self._job.read(self._job.origin_key("dataset", dataset_uuid))
         return None if value is None else int(value)
 
+    def _origin(self, row: Row) -> bytes:
+        created = row["creation_time"] or (row["name"], row["artifact_location"])
+        return self._job.origin_key("experiment", str(row["experiment_id"]), created)
+
+    async def _release_name(self, row: Row, merge: Merge) -> None:
+        """Give an experiment a temporary name if MLflow has renamed it, because two may have swapped theirs."""
+        here = await self._job.object_at(self._origin(row))
+        if isinstance(here, Context) and merge.is_outdated("name", here.name, _name(row)):
+            name = await self._free_name(_name(row), self._origin(row))
+            await merge.log({"name": name})
+            await self._job.rewrite(here, name=name)
+            self._job.count("names", updated=1)
+
+    async def _remove(self, merge: Merge) -> None:
+        """Soft-delete an experiment that ``mlflow gc`` has removed, and free its name."""
+        job, origin = self._job, bytes.fromhex(merge.identity)
+        if not isinstance(here := await job.object_at(origin), Context):
+            await merge.forget()
+        elif merge.may_remove(f"the experiment {here.name!r}", changed=merge.is_changed(await self._fields(here))):
+            changes = {"name": await self._free_name(here.name or "", origin), "lifecycle_stage": DELETED}
+            await merge.log(changes)
+            await job.rewrite(here, name=changes["name"], custom={mapping.DELETED_TIME: now_ms()} | here.custom)
+            await merge.retire(changes)
+            job.count("contexts", removed=1)
+
+    async def _fields(self, here: Context) -> dict[str, Any]:
+        stage = DELETED if mapping.is_deleted(here) else ACTIVE
+        return {"name": here.name, "lifecycle_stage": stage} | prefixed("tags", await self._job.metadata.tags(here))
+
+    async def _update(self, here: Context, row: Row, tags: dict[str, str]) -> Context:
+        """Apply what MLflow has changed. An experiment that was merged into another changes only its tags."""
+        job, label, ours = self._job, f"the experiment {here.name!r}", await self._fields(here)
+        merge = await self._baselines.load("experiments", self._origin(row).hex())
+        theirs = prefixed("tags", tags)
+        stage = DELETED if row["lifecycle_stage"] == DELETED else ACTIVE
+        if is_own := here.create_time_ms == (row["creation_time"] or 0):
+            theirs = {"name": _name(row), "lifecycle_stage": stage} | theirs
+            if merge.is_first or await self._named(_name(row)) is not None:
+                ours["name"] = theirs["name"]
+        elif stage != ours["lifecycle_stage"]:
+            job.conflict(f"{label} keeps its own values of: lifecycle_stage")
+        changes = await merge.begin(label, ours, theirs)
+        time_ms = max(here.update_time_ms, row["last_update_time"] or 0)
+        if is_own and (time_ms != here.update_time_ms or changes.keys() & {"name", "lifecycle_stage"}):
+            deleted = (
+                {mapping.DELETED_TIME: time_ms if stage == DELETED else None} if "lifecycle_stage" in changes else {}
+            )
+            custom = merge_properties(here.custom, deleted)
+            here = await job.rewrite(here, name=changes.get("name", here.name), custom=custom, update_time_ms=time_ms)
+            job.count("contexts", updated=1)
+        await merge.write_tags(here.id, ours, changes)
+        await merge.commit()
+        return here
+
     async def _import_experiment(self, row: Row) -> None:
-        job, given = self._job, str(row["experiment_id"])
-        origin = job.origin_key("experiment", given, row["creation_time"] or (row["name"], row["artifact_location"]))
+        job, given, origin = self._job, str(row["experiment_id"]), self._origin(row)
         tags = job.storable("experiment_tags", job.source.pairs("experiment_tags", experiment_id=row["experiment_id"]))
         known = await job.object_at(origin)
         here = known or await self._same_experiment(row)
         job.count("contexts", added=here is None, there=here is not None)
         if here is None:
+            if await job.read(origin) is not None:  # it was deleted here
+                await (await self._baselines.load("experiments", origin.hex())).forget()
             here = await self._create(row, origin)
         assert isinstance(here, Context)
         if here.create_time_ms == row["creation_time"]:
             here = await self._set_location(here, row, first=known is None)
         if known is None:
             await job.record(origin, b"%d" % here.id)
-        staged = mapping.is_deleted(here) != (row["lifecycle_stage"] == DELETED)
-        job.keep(f"the experiment {here.name!r}", await job.add_tags(here.id, tags), lifecycle_stage=staged)
+        here = await self._update(here, row, tags)
         merged = "merged into " if row["creation_time"] and here.create_time_ms != row["creation_time"] else ""
         if merged or (mapping.experiment_id_of(here), here.name) != (given, row["name"]):
             job.report.renamed.append(
@@ -80,11 +155,13 @@ class ExperimentImporter:
             return await self._job.metadata.by_name(EXPERIMENT, name, kind="context")
         return None
 
-    async def _create(self, row: Row, origin: bytes) -> Context:
-        job, given = self._job, str(row["experiment_id"])
-        name = shorten(str(row["name"] or given))
+    async def _free_name(self, name: str, origin: bytes) -> str:
         while await self._named(name) is not None:
             name = f"{shorten(name, NAME_BYTES_MAX - 8)}~{fingerprint(origin, name)[:6].decode()}"
+        return name
+
+    async def _create(self, row: Row, origin: bytes) -> Context:
+        job, given, name = self._job, str(row["experiment_id"]), await self._free_name(_name(row), origin)
         valid = given.isascii() and given.isdecimal() and len(given) < 19 and str(int(given)) == given
         taken = await self._experiments.find(given, await job.metadata.revision()) if valid else None
         experiment = Experiment(
@@ -99,16 +176,18 @@ class ExperimentImporter:
 
     def _location(self, row: Row) -> str:
         """Return where new runs keep their files. When the files are copied, that is the artifact root."""
-        location = str(row["artifact_location"] or "")
+        location = self._copier.moves.locate(row["artifact_location"])
         return "" if self._copier.enabled and proxied_path(location) is None else location
 
     async def _set_location(self, here: Context, row: Row, *, first: bool) -> Context:
-        """Set the location of an experiment that an earlier release imported, or whose files are copied only now."""
+        """Set the location of an experiment that an earlier release imported, or whose files were moved or copied."""
         stored, wanted = here.custom.get(mapping.ARTIFACT_URI), self._location(row)
         if stored is None and first and wanted not in {"", mapping.artifact_location_of(here)}:
             return await self._job.rewrite(here, custom=here.custom | {mapping.ARTIFACT_URI: wanted})
-        if stored is not None and stored == row["artifact_location"] and not wanted:
-            return await self._job.rewrite(here, custom=merge_properties(here.custom, {mapping.ARTIFACT_URI: None}))
+        if stored is not None and has_moved(stored, wanted, row["artifact_location"]):
+            return await self._job.rewrite(
+                here, custom=merge_properties(here.custom, {mapping.ARTIFACT_URI: wanted or None})
+            )
         return here
 
     async def _import_dataset(self, row: Row) -> None:
@@ -146,3 +225,7 @@ class ExperimentImporter:
                 if edge.kind == "input" and await job.read(job.keys.edge("input", current, edge.target)[0]) is not None:
                     await job.unlink("input", former.id, edge.target)
             await job.replace_former(former, current)
+
+
+def _name(row: Row) -> str:
+    return shorten(str(row["name"] or row["experiment_id"]))

@@ -5,13 +5,12 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import itertools
-from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from typing import Any, Final, TypeVar
 
 import msgspec
 
-from replica.client import Put
+from replica.client import Delete, Put, Transaction
 from replica.client.errors import Conflict, NotCommitted
 from replica.metadata.errors import AlreadyExists, Referenced
 from replica.metadata.metrics.series import STEP_MAX
@@ -20,9 +19,10 @@ from replica.metadata.mlflow import MlflowStore
 from replica.metadata.mlflow.models.mapping import is_reserved_tag
 from replica.metadata.mlflow.tags import split_tags
 from replica.metadata.model import NAME_BYTES_MAX, SERIAL_BITS, AnyObject, Artifact, Context, EdgeKind, Execution, Point
-from replica.metadata.objects.tags import TAG_BYTES_MAX
+from replica.metadata.objects.tags import TAG_BYTES_MAX, tag_bytes_max
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.tracking.lifecycle import define_built_in
+from replica.metadata.transfer.mlflow.schema import DERIVED_TABLES
 from replica.metadata.transfer.mlflow.source import SourceDatabase
 from replica.metadata.transfer.report import ImportReport, TableCount
 
@@ -36,9 +36,6 @@ IN_FLIGHT: Final = 16
 BATCH_POINTS: Final = 10_000
 CONFLICTS_MAX: Final = 1000
 
-DERIVED_TABLES: Final = frozenset({"alembic_version", "latest_metrics", "workspaces"})
-"""Tables that hold nothing of their own: their rows count as imported."""
-
 
 class ImportJob:
     """The state that the steps of one import share."""
@@ -50,10 +47,15 @@ class ImportJob:
         self._progress = progress
         self._read = 0
 
-    def count(self, kind: str, *, added: int = 0, there: int = 0) -> None:
-        """Count what was added to the store, and what it already had."""
-        self.report.added += Counter({kind: added})
-        self.report.there += Counter({kind: there})
+    def count(self, kind: str, **outcomes: int) -> None:
+        """Add to the report's counters ``added``, ``there``, ``updated`` or ``removed``."""
+        for outcome, number in outcomes.items():
+            if number:
+                getattr(self.report, outcome)[kind] += number
+
+    def count_change(self, kind: str, before: object, after: object) -> None:
+        """Count a changed tag or alias; None stands for an absent one."""
+        self.count(kind, **{"added" if before is None else "removed" if after is None else "updated": 1})
 
     def imported(self, table: str, rows: int = 1) -> None:
         """Count rows whose content is in the store."""
@@ -73,15 +75,14 @@ class ImportJob:
         else:
             self.report.left_out["descriptions of further conflicts"] += 1
 
-    def keep(self, label: str, tags: Iterable[str] = (), **differs: bool) -> None:
-        """Report the tags, and the fields with a true argument, that have another value in the source than here."""
-        if names := [*(name for name in differs if differs[name]), *(f"tags.{key}" for key in tags)]:
-            self.conflict(f"{label} keeps its own values of: {', '.join(names)}")
-
     def finish(self) -> ImportReport:
         """Account for the rows that no step has counted, and return the report."""
+        for table in ("damaged_entries", "torn_lines"):
+            for row in self.source.scan(table):
+                self.leave(table, table.replace("_", " ") + " in the directory")
+                self.conflict(f"{row['path']} is left out: {row['problem']}")
         for table, counts in self.report.tables.items():
-            rest = max(0, self.source.count(table) - counts.imported - counts.left)
+            rest = max(0, self.source.tables[table] - counts.imported - counts.left)
             if table in DERIVED_TABLES:
                 self.imported(table, rest)
             else:
@@ -126,7 +127,7 @@ class ImportJob:
     async def object_at(self, key: bytes) -> AnyObject | None:
         """Return the object whose id a key holds, or None."""
         value = await self.read(key)
-        return None if value is None else (await self.backend.reader.read_stored([int(value)], 0))[0]
+        return None if value is None else await self.stored(int(value))
 
     async def by_external_id(self, external_id: str) -> AnyObject | None:
         """Return the object with an external id, or None."""
@@ -169,12 +170,22 @@ class ImportJob:
             if (await self.backend.writer.read_for_update(txn, before.id)).revision != before.revision:
                 raise Conflict(f"{before.label} was changed during the import")
             after = msgspec.structs.replace(before, revision=0, **changes)
-            self.backend.writer.write(
-                txn, await self.backend.types.type_in(txn, before.kind, before.type), before, after
-            )
+            typedef = await self.backend.types.type_in(txn, before.kind, before.type)
+            if after.name != before.name:
+                txn.delete(self.keys.name_entry(typedef, before.name or "", before.id))
+                await self.backend.writer.claim_name(txn, typedef, after.name or "", before.id)
+            self.backend.writer.write(txn, typedef, before, after)
             return after
 
         return await self.backend.db.transact("import", build, reading=True)
+
+    async def forget(self, key: bytes) -> None:
+        """Delete an origin key."""
+        await self.backend.db.execute(Transaction((), (Delete(key),), ()))
+
+    async def stored(self, identity: int) -> AnyObject | None:
+        """Return the object with a native id, or None."""
+        return (await self.backend.reader.read_stored([identity], 0))[0]
 
     async def link(self, kind: EdgeKind, source: int, target: int, role: str) -> None:
         """Add an edge unless it exists."""
@@ -208,21 +219,22 @@ class ImportJob:
         kept = {
             key: value
             for key, value in pairs.items()
-            if is_name(key) and len(value.encode()) <= TAG_BYTES_MAX and not is_reserved_tag(key)
+            if is_name(key)
+            and len(value.encode()) <= (tag_bytes_max(key) if table.endswith("tags") else TAG_BYTES_MAX)
+            and not is_reserved_tag(key)
         }
         self.imported(table, len(kept))
         reason = f"rows of the table {table} with a reserved key, or a value above {TAG_BYTES_MAX >> 10} KiB"
         self.leave(table, reason, len(pairs) - len(kept))
         return kept
 
-    async def add_tags(self, identity: int, tags: Mapping[str, str]) -> list[str]:
-        """Add the tags that an object lacks, and return the keys of those that have another value here."""
+    async def add_tags(self, identity: int, tags: Mapping[str, str]) -> None:
+        """Add the tags that an object lacks."""
         ours = await self.backend.tags.tags(identity) if tags else {}
         missing = {key: value for key, value in tags.items() if key not in ours}
         for batch in split_tags(missing) if missing else ():
             await self.backend.tags.tag(identity, batch)
         self.count("tags", added=len(missing))
-        return [key for key, value in tags.items() if ours.get(key, value) != value]
 
     async def add_points(self, identity: int, points: Iterable[tuple[str, Point]], *, fresh: bool) -> None:
         """Add the points that an object lacks, which is all if it is ``fresh``. They come sorted by metric and step."""

@@ -2,39 +2,50 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator
-from contextlib import suppress
-from typing import get_args
+from typing import Any, Final, get_args
 
 from msgspec.structs import replace
 
-from replica.metadata.mlflow.entities import DELETED, Metric
+from replica.metadata.mlflow.entities import ACTIVE, DELETED, Metric
 from replica.metadata.mlflow.mapping import DELETED_TIME, MODEL_PREFIX, experiment_id_of, is_deleted
 from replica.metadata.mlflow.models import mapping
 from replica.metadata.mlflow.models.entities import ModelStatus
-from replica.metadata.model import LOGGED_MODEL_TYPE, Artifact, Point
+from replica.metadata.model import LOGGED_MODEL_TYPE, Artifact, Point, now_ms
+from replica.metadata.properties import merge_properties
 from replica.metadata.transfer.mlflow.artifacts import ArtifactCopier
+from replica.metadata.transfer.mlflow.baselines import Baselines, Fields, Merge, prefixed
 from replica.metadata.transfer.mlflow.experiments import ExperimentImporter
 from replica.metadata.transfer.mlflow.job import ImportJob, fingerprint, is_point, shorten
+from replica.metadata.transfer.mlflow.moves import has_moved
 from replica.metadata.transfer.mlflow.registry import RegistryImporter
 from replica.metadata.transfer.mlflow.source import Row, metric_value
+
+POINTS_TABLE: Final = "logged_model_metrics"
 
 
 class LoggedModelImporter:
     """Imports logged models with their parameters, tags and points."""
 
     def __init__(
-        self, job: ImportJob, experiments: ExperimentImporter, registry: RegistryImporter, copier: ArtifactCopier
+        self,
+        job: ImportJob,
+        baselines: Baselines,
+        experiments: ExperimentImporter,
+        registry: RegistryImporter,
+        copier: ArtifactCopier,
     ) -> None:
-        self._job = job
+        self._job, self._baselines = job, baselines
         self._experiments = experiments
         self._registry = registry
         self._copier = copier
 
     async def import_models(self) -> None:
-        """Import all logged models."""
+        """Import all logged models, and soft-delete those that ``mlflow gc`` has removed."""
         await self._job.each(self._job.source.scan("logged_models"), self._import_model)
+        async for merge in self._baselines.imported("logged_models"):
+            if self._job.source.first("logged_models", model_id=merge.identity) is None:
+                await self._remove(merge)
 
     async def _import_model(self, row: Row) -> None:
         job, source, model_id = self._job, self._job.source, str(row["model_id"])
@@ -46,7 +57,7 @@ class LoggedModelImporter:
         tags = job.storable(
             "logged_model_tags", source.pairs("logged_model_tags", "tag_key", "tag_value", model_id=model_id)
         )
-        self._rename_versions(tags)
+        tags = self._registry.with_prompt_names(self._registry.with_names(tags, mapping.VERSIONS_TAG))
         location = str(row["artifact_location"] or "")
         uri, _ = await self._copier.copy(location, f"{experiment_id_of(experiment)}/models/{model_id}/artifacts")
         details = mapping.LoggedDetails(
@@ -58,10 +69,26 @@ class LoggedModelImporter:
         )
         updated_ms = row["last_updated_timestamp_ms"] or 0
         deleted = {DELETED_TIME: updated_ms} if row["lifecycle_stage"] == DELETED else {}
+        theirs = _to_fields(details, tags, deleted=bool(deleted))
+        points, checksum = source.totals(POINTS_TABLE, model_id)
+        content = fingerprint(details, theirs, params, updated_ms, points, checksum)
+        merge = await self._baselines.load("logged_models", model_id)
         here = await job.by_external_id(MODEL_PREFIX + model_id)
         fresh = here is None
         job.count("artifacts", added=fresh, there=not fresh)
         job.imported("logged_models")
+        if here is None:
+            merge.reset()
+        elif merge.content == content:
+            job.count("points", there=points)
+            job.imported(POINTS_TABLE, points)
+            await merge.commit(content)
+            return
+        else:
+            former = prefixed("tags", tags) | {"status": "LOGGED_MODEL_PENDING"}
+            await merge.adopt(job.origin_key("logged model", model_id), fingerprint(here.id, params, tags), former)
+        ours = await self._fields(here) if isinstance(here, Artifact) else {}
+        changes = await merge.begin(f"the logged model {model_id}", ours, theirs)
         if here is None:
             fields = {
                 "name": shorten(str(row["name"] or "")) or None,
@@ -74,45 +101,59 @@ class LoggedModelImporter:
             here = await job.create(Artifact, LOGGED_MODEL_TYPE, fields, member_of=experiment.id)
         else:
             assert isinstance(here, Artifact)
-            await self._update(here, details, updated_ms, copied=uri != location)
-        await job.add_points(here.id, self._points(model_id, details.source_run_id), fresh=fresh)
-        origin, content = job.origin_key("logged model", model_id), fingerprint(here.id, params, tags)
-        differing: list[str] = []
-        if await job.read(origin) != content:
-            ours = {} if fresh else await job.metadata.params(here.id)
-            missing = {key: value for key, value in params.items() if key not in ours}
-            await job.store.logged_models.write_params(here.id, missing)
-            job.count("parameters", added=len(missing), there=len(params) - len(missing))
-            differing = await job.add_tags(here.id, tags)
-            await job.record(origin, content)
-        job.keep(f"the logged model {model_id}", differing, lifecycle_stage=is_deleted(here) != bool(deleted))
+            await self._update(here, changes, row, uri)
+        await merge.write_tags(here.id, ours, changes)
+        complete = await self._add_data(here.id, model_id, params, details.source_run_id, fresh=fresh)
+        await merge.commit(content if complete else b"")
 
-    async def _update(self, here: Artifact, theirs: mapping.LoggedDetails, updated_ms: int, *, copied: bool) -> None:
-        """Take over the status of a model that was pending, and the URI of files that were copied."""
-        before = details = mapping.details_of(here, mapping.LoggedDetails) or theirs
-        if details.status == "LOGGED_MODEL_PENDING":
-            details = replace(details, status=theirs.status)
-        if copied:
-            details = replace(details, artifact_uri=theirs.artifact_uri)
-        if details != before:
-            await self._job.rewrite(
-                here,
-                custom=here.custom | mapping.details_property(details),
-                uri=self._job.store.locations.to_native(details.artifact_uri),
-                update_time_ms=max(here.update_time_ms, updated_ms),
+    async def _add_data(
+        self, identity: int, model_id: str, params: dict[str, str], run_id: str | None, *, fresh: bool
+    ) -> bool:
+        """Add the missing parameters and points, and return True if none is left out."""
+        job = self._job
+        ours = {} if fresh else await job.metadata.params(identity)
+        missing = {key: value for key, value in params.items() if key not in ours}
+        await job.store.logged_models.write_params(identity, missing)
+        job.count("parameters", added=len(missing), there=len(params) - len(missing))
+        complete = True
+        async for batch in job.source.batches(POINTS_TABLE, model_id):
+            points = list(self._points(batch, run_id))
+            await job.add_points(identity, points, fresh=fresh)
+            complete &= len(points) == len(batch)
+        return complete
+
+    async def _fields(self, here: Artifact) -> dict[str, Any]:
+        return _to_fields(_details(here), await self._job.metadata.tags(here), deleted=is_deleted(here))
+
+    async def _update(self, here: Artifact, changes: Fields, row: Row, uri: str) -> None:
+        """Apply a new status or lifecycle stage, and the URI of files that were moved or copied."""
+        details = replace(
+            _details(here), **{name: changes[name] for name in ("status", "status_message") if name in changes}
+        )
+        files, time_ms = here.uri, max(here.update_time_ms, row["last_updated_timestamp_ms"] or 0)
+        if has_moved(details.artifact_uri, uri, row["artifact_location"]):
+            details, files = replace(details, artifact_uri=uri), self._job.store.locations.to_native(uri)
+        custom = here.custom | mapping.details_property(details)
+        if "lifecycle_stage" in changes:
+            custom = merge_properties(
+                custom, {DELETED_TIME: time_ms if changes["lifecycle_stage"] == DELETED else None}
             )
+        if (custom, time_ms) != (here.custom, here.update_time_ms):
+            await self._job.rewrite(here, custom=custom, uri=files, update_time_ms=time_ms)
+            self._job.count("artifacts", updated=1)
 
-    def _rename_versions(self, tags: dict[str, str]) -> None:
-        """Use the names that the models have here in the tag that lists the registered versions."""
-        with suppress(KeyError, ValueError, TypeError, RecursionError):
-            listed = json.loads(tags[mapping.VERSIONS_TAG])
-            renamed = [each | {"name": self._registry.name_here(each["name"])} for each in listed]
-            if renamed != listed:
-                tags[mapping.VERSIONS_TAG] = json.dumps(renamed)
+    async def _remove(self, merge: Merge) -> None:
+        job, label = self._job, f"the logged model {merge.identity}"
+        if not isinstance(here := await job.by_external_id(MODEL_PREFIX + merge.identity), Artifact):
+            await merge.forget()
+        elif not is_deleted(here) and merge.may_remove(label, changed=merge.is_changed(await self._fields(here))):
+            await job.rewrite(here, custom=here.custom | {DELETED_TIME: now_ms()})
+            await merge.retire({"lifecycle_stage": DELETED})
+            job.count("artifacts", removed=1)
 
-    def _points(self, model_id: str, source_run_id: str | None) -> Iterator[tuple[str, Point]]:
-        job, table = self._job, "logged_model_metrics"
-        for row in job.source.stream(table, "metric_name, metric_step", model_id=model_id):
+    def _points(self, rows: list[Row], source_run_id: str | None) -> Iterator[tuple[str, Point]]:
+        job, table = self._job, POINTS_TABLE
+        for row in rows:
             labels = Metric(str(row["metric_name"]), 0, 0, None, None, row["dataset_name"], row["dataset_digest"])
             name = mapping.series_name(labels, job.source.reference_to_run(row["run_id"]) or "", source_run_id)
             if is_point(name, row["metric_step"], row["metric_timestamp_ms"]):
@@ -120,3 +161,12 @@ class LoggedModelImporter:
                 yield name, Point(row["metric_step"], metric_value(row["metric_value"]), row["metric_timestamp_ms"])
             else:
                 job.leave(table, "points whose step or name is out of range")
+
+
+def _details(model: Artifact) -> mapping.LoggedDetails:
+    return mapping.details_of(model, mapping.LoggedDetails) or mapping.LoggedDetails()
+
+
+def _to_fields(details: mapping.LoggedDetails, tags: dict[str, str], *, deleted: bool) -> dict[str, Any]:
+    status = {"status": details.status, "status_message": details.status_message}
+    return status | {"lifecycle_stage": DELETED if deleted else ACTIVE} | prefixed("tags", tags)

@@ -11,21 +11,27 @@ from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from replica.metadata.mlflow import mapping
+from replica.metadata.mlflow import MlflowError, mapping
 from replica.metadata.mlflow.entities import ACTIVE, DELETED, RunInfo, to_pairs
-from replica.metadata.mlflow.mapping import ARTIFACT_URI, PARENT_TAG, RUN_NAME_TAG, SPELLING
-from replica.metadata.model import RUNNING, Context, EdgeKind, Execution, Point
+from replica.metadata.mlflow.mapping import ARTIFACT_URI, DELETED_TIME, PARENT_TAG, RUN_NAME_TAG, SPELLING
+from replica.metadata.model import RUN_TYPE, RUNNING, Context, EdgeKind, Execution, Point
 from replica.metadata.objects.params import batches, write_params
 from replica.metadata.objects.tags import decode_tag
+from replica.metadata.properties import merge_properties
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.tracking.lifecycle import RUN_PROPERTIES
 from replica.metadata.transfer.mlflow.artifacts import ArtifactCopier
+from replica.metadata.transfer.mlflow.baselines import Baselines, Fields, Merge, prefixed
 from replica.metadata.transfer.mlflow.experiments import ExperimentImporter
 from replica.metadata.transfer.mlflow.job import ImportJob, fingerprint, is_name, is_point, shorten
+from replica.metadata.transfer.mlflow.moves import has_moved
+from replica.metadata.transfer.mlflow.registry import RegistryImporter
 from replica.metadata.transfer.mlflow.source import Row, metric_value, run_id_here
 
 FORMER_PREFIX: Final = "mlflow:"
 """Earlier releases gave a run this and its id as the external id."""
+
+_MUTABLE: Final = ("run_name", "status", "end_time", "lifecycle_stage", "experiment_id")
 
 
 class _Link(NamedTuple):
@@ -37,15 +43,25 @@ class _Link(NamedTuple):
 class RunImporter:
     """Imports runs with their parameters, tags, points, inputs and outputs."""
 
-    def __init__(self, job: ImportJob, experiments: ExperimentImporter, copier: ArtifactCopier) -> None:
+    def __init__(
+        self,
+        job: ImportJob,
+        baselines: Baselines,
+        experiments: ExperimentImporter,
+        registry: RegistryImporter,
+        copier: ArtifactCopier,
+    ) -> None:
         self._job, self._db, self._keys = job, job.backend.db, job.keys
         self._experiments = experiments
-        self._copier = copier
+        self._baselines, self._registry, self._copier = baselines, registry, copier
         self._new_ids = 0
 
     async def import_runs(self) -> None:
-        """Import all runs."""
+        """Import all runs, and soft-delete those that ``mlflow gc`` has removed."""
         await self._job.each(self._job.source.scan("runs"), self._import_run)
+        async for merge in self._baselines.imported("runs"):
+            if self._job.source.first("runs", run_uuid=merge.identity) is None:
+                await self._remove(merge)
         if self._new_ids:
             self._job.report.renamed.append(f"{self._new_ids} runs have new ids, because theirs are not UUIDs")
 
@@ -58,7 +74,7 @@ class RunImporter:
         experiment = self._experiments.context(row["experiment_id"])
         if experiment is None:
             return
-        tags = job.storable("tags", source.pairs("tags", run_uuid=given))
+        tags = job.storable("tags", self._registry.with_prompt_names(source.pairs("tags", run_uuid=given)))
         params = job.storable("params", source.pairs("params", run_uuid=given))
         if PARENT_TAG in tags:
             tags[PARENT_TAG] = source.reference_to_run(tags[PARENT_TAG]) or ""
@@ -86,51 +102,100 @@ class RunImporter:
             lifecycle_stage=DELETED if row["lifecycle_stage"] == DELETED else ACTIVE,
         )
         links = await self._links(given)
-        points, checksum = source.point_totals(given)
-        origin = job.origin_key("run", run_id)
+        points, checksum = source.totals("metrics", given)
         content = fingerprint(info, tags, params, links, points, checksum, [each.digest for each in files])
         job.imported("runs")
-        if await job.read(origin) == content:
+        merge = await self._baselines.load("runs", given)
+        await merge.adopt(job.origin_key("run", run_id), content, _to_fields(info, tags))
+        if merge.content == content:
+            await merge.commit(content)
             job.count("executions", there=1)
             job.count("parameters", there=len(params))
             job.count("points", there=points)
             job.imported("metrics", points)
             return
-        run, fresh = await self._store(info, tags, experiment, row["deleted_time"] or 0, copied=uri != location)
+        run, fresh = await self._store(info, tags, experiment, row, merge)
         await self._add_params(run.id, params, fresh=fresh)
         left = job.report.tables["metrics"].left
-        await job.add_points(run.id, self._points(given), fresh=fresh)
+        async for batch in source.batches("metrics", given):
+            await job.add_points(run.id, self._points(batch), fresh=fresh)
         await self._add_links(run.id, links)
         await self._copier.record(run.id, uri, files)
-        if job.report.tables["metrics"].left == left:  # otherwise a repeated import has to count them again
-            await job.record(origin, content)
+        # A repeated import has to count the points that are left out again.
+        await merge.commit(content if job.report.tables["metrics"].left == left else b"")
 
     async def _store(
-        self, info: RunInfo, tags: dict[str, str], experiment: Context, deleted_time: int, *, copied: bool
+        self, info: RunInfo, tags: dict[str, str], experiment: Context, row: Row, merge: Merge
     ) -> tuple[Execution, bool]:
-        """Create a run, or complete the one that is here. Returns it, and True if it is new."""
-        job = self._job
+        """Create a run, or update the one that is here. Returns it, and True if it is new."""
+        job, label, deleted_time = self._job, f"the run {info.run_id}", row["deleted_time"] or 0
         here = await job.by_external_id(info.run_id) or await job.by_external_id(FORMER_PREFIX + info.run_id)
         job.count("executions", added=here is None, there=here is not None)
         if here is None:
             job.count("tags", added=len(tags))
+            merge.reset()
+            await merge.begin(label, {}, _to_fields(info, tags))
             return await job.store.runs.insert(info, tags, deleted_time), True
         assert isinstance(here, Execution)
-        fields = mapping.run_fields(info, deleted_time)
         if here.external_id != info.run_id:
-            await self._upgrade(here, fields, experiment)
-        else:
-            if here.state == RUNNING and fields["state"] != RUNNING and not mapping.is_deleted(here):
-                await job.store.runs.update(info.run_id, info.status, info.end_time, None)
-            if copied and here.custom.get(ARTIFACT_URI, info.artifact_uri) != info.artifact_uri:
-                here = await job.store.runs.resolve(info.run_id)
-                await job.rewrite(here, custom=here.custom | {ARTIFACT_URI: info.artifact_uri})
-        ours = await job.store.runs.info(info.run_id)
-        fields = {
-            name: getattr(ours, name) != getattr(info, name) for name in ("run_name", "status", "lifecycle_stage")
-        }
-        job.keep(f"the run {info.run_id}", await job.add_tags(here.id, tags), **fields)
+            await self._upgrade(here, mapping.run_fields(info, deleted_time), experiment)
+        current = await job.store.runs.info(info.run_id)
+        ours = _to_fields(current, await job.metadata.tags(here))
+        if merge.is_first and here.state == RUNNING:  # without a baseline, an end is still no conflict
+            ours["status"] = None
+        changes = await merge.begin(label, ours, _to_fields(info, tags))
+        attributes = {name: changes[name] for name in _MUTABLE if name in changes}
+        if has_moved(current.artifact_uri, info.artifact_uri, row["artifact_uri"]):
+            attributes["artifact_uri"] = info.artifact_uri
+        if attributes:
+            await self._update(here.id, attributes, experiment, deleted_time)
+        if f"tags.{PARENT_TAG}" in changes:  # `link_parents` adds the new edge
+            await self._db.transact("import", lambda txn: job.store.runs.write_parent(txn, here.id, None))
+        await merge.write_tags(here.id, ours, changes)
         return here, False
+
+    async def _update(self, identity: int, attributes: Fields, experiment: Context, deleted_time: int) -> None:
+        """Change attributes of a run in any lifecycle stage."""
+        store, writer = self._job.store, self._job.backend.writer
+
+        async def build(txn: TransactionBuilder) -> None:
+            before = await writer.read_for_update(txn, identity)
+            assert isinstance(before, Execution)
+            current = mapping.to_run_info(before, await store.runs.read_experiment_id(txn, identity))
+            fields = mapping.run_fields(replace(current, **attributes), before.custom.get(DELETED_TIME, deleted_time))
+            cleared = dict.fromkeys((DELETED_TIME, ARTIFACT_URI, mapping.END_TIME, mapping.SCHEDULED))
+            fields["custom"] = merge_properties(before.custom, cleared | fields["custom"])
+            fields["properties"] = merge_properties(before.properties, {"duration_s": None} | fields["properties"])
+            if before.type != RUN_TYPE:  # its names are unique, and it may not declare a duration
+                fields["properties"] = before.properties
+                if before.name is None:
+                    fields["custom"][mapping.RUN_NAME] = fields.pop("name") or ""
+            fields["name"] = fields.get("name") or before.name
+            after = await store.runs.write(txn, before, replace(before, **fields))
+            for key in self._keys.run_markers(identity) if after.state != before.state else ():
+                (txn.put if after.state == RUNNING else txn.delete)(key)
+            if "experiment_id" in attributes:
+                old = await store.experiments.resolve(current.experiment_id, txn.revision)
+                for key in self._keys.edge("member", identity, old.id):
+                    txn.delete(key)
+                await writer.link(txn, "member", identity, experiment.id)
+
+        try:
+            await self._db.transact("import", build, reading=True)
+            self._job.count("executions", updated=1)
+        except MlflowError as error:  # its new name is taken
+            self._job.conflict(f"the run {identity} keeps its own values of {', '.join(attributes)}: {error.message}")
+
+    async def _remove(self, merge: Merge) -> None:
+        job, run_id = self._job, run_id_here(merge.identity)
+        if (here := await job.by_external_id(run_id)) is None:
+            await merge.forget()
+        elif not mapping.is_deleted(here):
+            ours = _to_fields(await job.store.runs.info(run_id), await job.metadata.tags(here))
+            if merge.may_remove(f"the run {run_id}", changed=merge.is_changed(ours)):
+                await job.store.runs.delete(here.id)
+                await merge.retire({"lifecycle_stage": DELETED})
+                job.count("executions", removed=1)
 
     async def _upgrade(self, former: Execution, fields: dict[str, Any], experiment: Context) -> None:
         """Give a run that an earlier release imported its id, state and experiment. It keeps its type and name."""
@@ -181,8 +246,8 @@ class RunImporter:
             await self._db.transact("import", build)
         self._job.count("parameters", added=len(missing), there=len(params) - len(missing))
 
-    def _points(self, run_id: str) -> Iterator[tuple[str, Point]]:
-        for row in self._job.source.stream("metrics", "key, step", run_uuid=run_id):
+    def _points(self, rows: list[Row]) -> Iterator[tuple[str, Point]]:
+        for row in rows:
             if is_point(row["key"], row["step"], row["timestamp"]):
                 self._job.imported("metrics")
                 yield row["key"], Point(row["step"], metric_value(row["value"], is_nan=row["is_nan"]), row["timestamp"])
@@ -227,3 +292,8 @@ class RunImporter:
             await job.store.runs.write_parent(txn, int(child), parent)
 
         await self._db.transact("import", build, reading=True)
+
+
+def _to_fields(info: RunInfo, tags: dict[str, str]) -> dict[str, Any]:
+    attributes = {name: getattr(info, name) for name in _MUTABLE}
+    return attributes | {"end_time": info.end_time or None} | prefixed("tags", tags)

@@ -1,4 +1,4 @@
-"""Reads of MLflow's SQLite database in bounded memory, for the schemas of MLflow 1 to 3."""
+"""Reads of a snapshot of MLflow's tables in bounded memory, for the schemas of MLflow 1 to 3."""
 
 from __future__ import annotations
 
@@ -7,35 +7,77 @@ import math
 import sqlite3
 import sys
 from collections import defaultdict
-from collections.abc import Iterator
-from typing import Any, Final, TypeAlias
+from collections.abc import AsyncIterator, Iterator, Mapping
+from typing import Any, Final, Protocol, TypeAlias
 
 from replica.metadata.mlflow.mapping import is_external_run_id
-from replica.metadata.transfer.databases import count_rows
+from replica.metadata.transfer.databases import column_names, convert_columns, count_rows, ensure_index
+from replica.metadata.transfer.mlflow.schema import BULK_TABLES, LOOKUP_COLUMNS, column_type
 
 Row: TypeAlias = dict[str, Any]
 """A row by column. A column that the schema lacks reads as None."""
 
 PAGE_ROWS: Final = 256
 
-REQUIRED_TABLES: Final = frozenset({"experiments", "runs", "params", "metrics", "tags"})
+
+class BulkReader(Protocol):
+    """Reads the rows that a run, logged model or trace has in one of `BULK_TABLES`."""
+
+    def totals(self, table: str, owner: str) -> tuple[int, float]:
+        """Return the number of the rows, and a sum that changes with them."""
+
+    def batches(self, table: str, owner: str) -> AsyncIterator[list[Row]]:
+        """Yield the rows in order."""
 
 
-class SourceDatabase:
-    """MLflow's tables. A table that the schema lacks reads as empty.
-
-    The names of tables and columns that callers pass are constants. No read keeps a lock for long, so a server that is
-    still running can write.
-    """
+class SqliteBulkReader:
+    """The `BulkReader` of a temporary database."""
 
     def __init__(self, db: sqlite3.Connection) -> None:
         self._db = db
-        found = db.execute("SELECT name FROM sqlite_master WHERE type = 'table' ORDER BY name")
-        self.tables = [name for (name,) in found if not name.startswith("sqlite_")]
 
-    def count(self, table: str) -> int:
-        """Return the number of rows of a table."""
-        return count_rows(self._db, table)
+    def totals(self, table: str, owner: str) -> tuple[int, float]:
+        """See `BulkReader`."""
+        term = BULK_TABLES[table][0].replace("octet_length", "length")  # new in SQLite 3.43
+        query = f"SELECT count(*), total({term}) FROM {table} WHERE {LOOKUP_COLUMNS[table][0]} = ?"  # noqa: S608
+        count, checksum = self._db.execute(query, (owner,)).fetchone()
+        return count, checksum
+
+    async def batches(self, table: str, owner: str) -> AsyncIterator[list[Row]]:
+        """See `BulkReader`."""
+        _, order, size = BULK_TABLES[table]
+        query = f"SELECT * FROM {table} WHERE {LOOKUP_COLUMNS[table][0]} = ? ORDER BY {order}"  # noqa: S608
+        cursor = self._db.execute(query, (owner,))
+        while batch := list(map(_to_row, cursor.fetchmany(size))):
+            yield batch
+
+
+def prepare_tables(db: sqlite3.Connection) -> None:
+    """Give a temporary database the types and indexes that a copy may have lost. Raises `sqlite3.Error`."""
+    for table, lookups in LOOKUP_COLUMNS.items():
+        convert_columns(db, table, {name: column_type(table, name) for name in column_names(db, table)})
+        for column in lookups:
+            ensure_index(db, table, column)
+
+
+class SourceDatabase:
+    """MLflow's tables in a temporary database. A table that the schema lacks reads as empty.
+
+    The names of tables and columns that callers pass are constants. ``counts`` and ``bulk`` stand for rows that are
+    not in ``db``.
+    """
+
+    def __init__(
+        self, db: sqlite3.Connection, counts: Mapping[str, int] | None = None, bulk: BulkReader | None = None
+    ) -> None:
+        self._db, self._bulk = db, bulk or SqliteBulkReader(db)
+        if counts is None:
+            found = db.execute("SELECT name FROM sqlite_master WHERE type = 'table'").fetchall()
+            counts = {name: count_rows(db, name) for (name,) in found if not name.startswith("sqlite_")}
+        self.tables = dict(sorted(counts.items()))
+        """The number of rows of each table."""
+        self.has_gaps = bool(counts.get("damaged_entries"))
+        """True if an entity may be missing although it was not deleted."""
 
     def scan(self, table: str, **equal: object) -> Iterator[Row]:
         """Yield the rows that have the given values, in the order of their insertion."""
@@ -49,15 +91,12 @@ class SourceDatabase:
 
     def rows(self, table: str, **equal: object) -> list[Row]:
         """Return the few rows that have the given values. None stands for a column that the schema lacks."""
-        return list(self.stream(table, "rowid", **equal))
-
-    def stream(self, table: str, order: str, **equal: object) -> Iterator[Row]:
-        """Like `rows`, for many rows in a given order."""
-        if table in self.tables:
-            given = {name: value for name, value in equal.items() if value is not None}
-            where = " AND ".join(f"{name} = ?" for name in given) or "0"
-            query = f"SELECT * FROM {table} WHERE {where} ORDER BY {order}"  # noqa: S608
-            yield from map(_to_row, self._db.execute(query, tuple(given.values())))
+        if not self.tables.get(table):
+            return []
+        given = {name: value for name, value in equal.items() if value is not None}
+        where = " AND ".join(f"{name} = ?" for name in given) or "0"
+        query = f"SELECT * FROM {table} WHERE {where} ORDER BY rowid"  # noqa: S608
+        return list(map(_to_row, self._db.execute(query, tuple(given.values()))))
 
     def first(self, table: str, **equal: object) -> Row | None:
         """Return a row that has the given values, or None."""
@@ -73,11 +112,15 @@ class SourceDatabase:
             return run_id
         return run_id_here(run_id)
 
-    def point_totals(self, run_id: str) -> tuple[int, float]:
-        """Return the number of a run's points, and a sum that changes with them."""
-        query = "SELECT count(*), total(timestamp % 1000000007) FROM metrics WHERE run_uuid = ?"
-        count, total = self._db.execute(query, (run_id,)).fetchone()
-        return count, total
+    def totals(self, table: str, owner: str) -> tuple[int, float]:
+        """See `BulkReader`."""
+        return self._bulk.totals(table, owner) if self.tables.get(table) else (0, 0.0)
+
+    async def batches(self, table: str, owner: str) -> AsyncIterator[list[Row]]:
+        """See `BulkReader`."""
+        if self.totals(table, owner)[0]:
+            async for batch in self._bulk.batches(table, owner):
+                yield batch
 
 
 def run_id_here(run_id: object) -> str:

@@ -1,0 +1,177 @@
+"""Three-way merge of a repeated import: a change in MLflow is applied unless the same field was also changed here.
+
+An entity's *baseline* has a hash of each field as the last import read it, and says from which source. It is written
+after the entity. The values that an import is about to write are logged before, so that those of an interrupted import
+are not mistaken for changes made here.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import AsyncIterator, Mapping
+from typing import Any, Final, TypeAlias
+
+import msgspec
+from msgspec.structs import replace
+
+from replica.metadata.mlflow.tags import split_tags
+from replica.metadata.transfer.mlflow.job import ImportJob, fingerprint
+
+Fields: TypeAlias = Mapping[str, Any]
+"""The values that MLflow can change, by name, such as ``status`` or ``tags.KEY``. None stands for an absent one."""
+
+NAMESPACE: Final = "mlflow baseline"
+HASH_BYTES: Final = 6
+
+
+class Baseline(msgspec.Struct, frozen=True, array_like=True):
+    """What the last import read of one entity. It may only gain fields with defaults."""
+
+    identity: str
+    database: bytes = b""
+    """A hash of the source's oldest experiment, which its copies share."""
+    address: bytes = b""
+    """A hash of the source's path, or of its host and name."""
+    content: bytes = b""
+    """A hash of all the entity's rows, if all are imported."""
+    fields: dict[bytes, bytes] = {}
+    pending: frozenset[bytes] = frozenset()
+
+
+class Baselines:
+    """The baselines of the source at an ``address``."""
+
+    def __init__(self, job: ImportJob, address: str) -> None:
+        self._job = job
+        created = [(row["creation_time"], str(row["experiment_id"])) for row in job.source.scan("experiments")]
+        experiments = [fingerprint(each) for each in sorted(each for each in created if each[0])]
+        self._experiments = frozenset(experiments)
+        self._source = Baseline("", experiments[0] if experiments else b"", fingerprint(address))
+
+    async def load(self, table: str, identity: object) -> Merge:
+        """Return the merge of an entity of one of MLflow's tables."""
+        key = self._job.keys.origin(NAMESPACE, f"{table}:{fingerprint(str(identity)).decode()}")
+        value = await self._job.read(key)
+        stored = Baseline(str(identity)) if value is None else msgspec.msgpack.decode(value, type=Baseline)
+        return Merge(self._job, key, stored, self._source)
+
+    async def imported(self, table: str) -> AsyncIterator[Merge]:
+        """Yield the entities that came from this source or a copy of it; none if the source lacks their table."""
+        job = self._job
+        if table in job.source.tables:
+            prefix = job.keys.origin(NAMESPACE, f"{table}:")
+            async for page in job.backend.db.scan_prefix(prefix, await job.metadata.revision()):
+                for item in page:
+                    if (stored := msgspec.msgpack.decode(item.value, type=Baseline)).database in self._experiments:
+                        yield Merge(job, item.key, stored, self._source)
+
+
+class Merge:
+    """The import of one entity: call `begin`, apply its changes, then `commit`."""
+
+    def __init__(self, job: ImportJob, key: bytes, stored: Baseline, source: Baseline) -> None:
+        self._job, self._key, self._stored, self._source = job, key, stored, source
+        self._fields = stored.fields
+        self.identity, self.content = stored.identity, stored.content
+        self.is_first = not stored.address
+
+    async def adopt(self, key: bytes, content: bytes, theirs: Fields) -> None:
+        """Take ``theirs`` for the baseline if release 0.3, which kept only a hash at ``key``, has imported them."""
+        if self.is_first and await self._job.read(key) == content:
+            self._fields, self.content = _hash_fields(theirs), content
+
+    def reset(self) -> None:
+        """Drop the baseline of an entity that is not in the store, so that all its fields are written."""
+        self._fields = {}
+
+    async def begin(self, label: str, ours: Fields, theirs: Fields) -> dict[str, Any]:
+        """Return the fields to write, and report those that both sides have changed."""
+        changes, conflicts = {}, []
+        for name in {**theirs, **ours}:
+            key, here, there = _hash(name), _hash(ours.get(name)), _hash(theirs.get(name))
+            base = self._fields.get(key, b"")
+            if here != there and (here == base or key + here in self._stored.pending):
+                changes[name] = theirs.get(name)
+            elif there not in {here, base}:
+                conflicts.append(name)
+        if conflicts:
+            self._job.conflict(f"{label} keeps its own values of: {', '.join(conflicts)}")
+        if changes:
+            await self.log(changes)
+        self._fields = _hash_fields(theirs)
+        return changes
+
+    async def log(self, changes: Fields) -> None:
+        """Record values that are about to be written."""
+        await self._log(changes, database=self._source.database, address=self._source.address)
+
+    def is_outdated(self, name: str, ours: object, theirs: object) -> bool:
+        """Return True if a field still has the value of the baseline here, but not in the source."""
+        return ours != theirs and self._fields.get(_hash(name)) == _hash(ours)
+
+    async def write_tags(self, identity: int, ours: Fields, changes: Fields) -> None:
+        """Apply and count the changes of an object's tags."""
+        tags = select("tags", changes)
+        for batch in split_tags(tags) if tags else ():
+            await self._job.backend.tags.tag(identity, batch)
+        for key, value in tags.items():
+            self._job.count_change("tags", ours.get(f"tags.{key}"), value)
+
+    async def commit(self, content: bytes = b"") -> None:
+        """Record the new baseline."""
+        await self._write(replace(self._source, identity=self.identity, content=content, fields=self._fields))
+
+    def is_changed(self, ours: Fields) -> bool:
+        """Return True if a field has a value here that no import gave it."""
+        return any(
+            self._fields.get(key) != value and key + value not in self._stored.pending
+            for key, value in _hash_fields(ours).items()
+        )
+
+    def may_remove(self, label: str, *, changed: bool) -> bool:
+        """Return True if an entity that the source lacks may be deleted here; otherwise report why not."""
+        if self._stored.address != self._source.address:
+            reason = "it was imported from another copy of the source"
+        elif self._job.source.has_gaps:
+            reason = "parts of the source cannot be read"
+        elif changed:
+            reason = "it was changed here"
+        else:
+            return True
+        self._job.conflict(f"{label} is not in the source, and stays because {reason}")
+        return False
+
+    async def retire(self, changes: Fields) -> None:
+        """Record the changes that soft-deleted the entity, so that they are undone if it reappears."""
+        await self._log(changes, database=b"")
+
+    async def forget(self) -> None:
+        """Delete the baseline."""
+        await self._job.forget(self._key)
+
+    async def _log(self, changes: Fields, **source: bytes) -> None:
+        pending = self._stored.pending | {_hash(name) + _hash(value) for name, value in changes.items()}
+        await self._write(replace(self._stored, content=b"", fields=self._fields, pending=pending, **source))
+
+    async def _write(self, baseline: Baseline) -> None:
+        if baseline != self._stored:
+            await self._job.record(self._key, msgspec.msgpack.encode(baseline))
+            self._stored = baseline
+
+
+def prefixed(group: str, values: Fields) -> dict[str, Any]:
+    """Return the entries of a group, such as ``tags``, as fields."""
+    return {f"{group}.{key}": value for key, value in values.items()}
+
+
+def select(group: str, fields: Fields) -> dict[str, Any]:
+    """Return the entries of a group: the inverse of `prefixed`."""
+    return {name[len(group) + 1 :]: value for name, value in fields.items() if name.startswith(f"{group}.")}
+
+
+def _hash(value: object) -> bytes:
+    return b"" if value is None else hashlib.sha256(msgspec.json.encode(value, order="sorted")).digest()[:HASH_BYTES]
+
+
+def _hash_fields(fields: Fields) -> dict[bytes, bytes]:
+    return {_hash(name): _hash(value) for name, value in fields.items() if value is not None}
