@@ -23,12 +23,19 @@ if TYPE_CHECKING:
 
 PARQUET: Final = ".parquet"
 
+_artifacts_option = click.option(
+    "--artifacts",
+    metavar="DIRECTORY|URL",
+    help="This store's artifact root, as given to `synod console`.  [default: SYNOD_ARTIFACTS, or a local directory]",
+)
+
 
 @click.command("export", epilog=EXIT_STATUS_HELP)
 @click.argument("file", metavar="FILE")
 @click.argument("type", default="-")
 @click.argument("filter", default="")
 @at_option
+@_artifacts_option
 @store_options
 def export_command(
     *,
@@ -36,6 +43,7 @@ def export_command(
     type: str,  # noqa: A002
     filter: str,  # noqa: A002
     at: int | None,
+    artifacts: str | None,
     prefix: str,
     as_json: bool,
     **connection: Any,
@@ -43,14 +51,21 @@ def export_command(
     """Export all metadata to FILE, or the objects of a TYPE (- for all) that match FILTER.
 
     The format is JSON Lines; - writes to standard output. A FILE that ends in .parquet becomes a directory of Parquet
-    tables.
+    tables. An experiment is exported with its traces, whose spans are read from the artifact root.
     """
     from replica.metadata import AsyncMetadata
+    from replica.metadata.traces.store import open_traces
     from replica.metadata.transfer import export, write_lines
     from replica.metadata.transfer.files import exported_to
 
-    def records(store: Any) -> AsyncIterator[Record]:
-        return export(AsyncMetadata(store, prefix=prefix), None if type == "-" else type, filter, at=at)
+    def warn(problem: str) -> None:
+        click.echo(f"left out: {printable(problem)}", err=True)
+
+    async def records(store: Any) -> AsyncIterator[Record]:
+        metadata, selected = AsyncMetadata(store, prefix=prefix), None if type == "-" else type
+        traces = await open_traces(metadata.backend, artifacts) if artifacts else None
+        async for record in export(metadata, selected, filter, at=at, traces=traces, on_problem=warn):
+            yield record
 
     with exit_on_error(as_json=as_json), open_store(**with_local_default(connection)) as store:
         try:
@@ -82,11 +97,7 @@ def export_command(
     metavar="DIRECTORY|URL",
     help="The artifact destination of MLflow's server; implies --copy-artifacts.  [default: mlartifacts beside PLACE]",
 )
-@click.option(
-    "--artifacts",
-    metavar="DIRECTORY|URL",
-    help="This store's artifact root, as given to `synod console`.  [default: SYNOD_ARTIFACTS, or a local directory]",
-)
+@_artifacts_option
 @store_options
 def import_command(
     *,
@@ -104,13 +115,15 @@ def import_command(
     \b
     synod md import all.jsonl
     synod md import mlflow sqlite:///mlflow.db      or the directory mlruns
-    synod md import mlflow sqlite:///mlflow.db --copy-artifacts
+    synod md import mlflow postgresql://USER@HOST/DATABASE --artifacts-from /srv/mlartifacts
     synod md import mlmd metadata.sqlite
 
     Objects that were imported before are skipped, so an interrupted import can be repeated. Objects in both stores are
-    merged; conflicts are printed and do not stop the import.
+    merged; conflicts are printed and do not stop the import. A repeated import from MLflow also applies what was
+    changed or deleted there, unless it was changed here too.
     """
     from replica.metadata import AsyncMetadata
+    from replica.metadata.traces.store import open_traces
     from replica.metadata.transfer import TransferFileError, import_records
     from replica.metadata.transfer.from_mlflow import MlflowSource, read_mlflow
 
@@ -118,13 +131,13 @@ def import_command(
     try:
         if source == "mlflow":
             records = read_mlflow(
-                _needed(place, "the directory or sqlite:///FILE"),
+                _needed(place, "the directory, sqlite:///FILE or postgresql://…"),
                 artifacts=artifacts,
                 copy_artifacts=copy_artifacts or artifacts_from is not None,
                 proxied_from=artifacts_from,
             )
-        elif copy_artifacts or artifacts_from or artifacts:
-            raise click.UsageError("--copy-artifacts, --artifacts-from and --artifacts apply only to mlflow")
+        elif copy_artifacts or artifacts_from:
+            raise click.UsageError("--copy-artifacts and --artifacts-from apply only to mlflow")
         else:
             records = _records(source, place)
     except (ModuleNotFoundError, TransferFileError) as error:
@@ -135,12 +148,15 @@ def import_command(
         if interactive:
             click.echo(f"\r{read} records read", nl=False, err=True)
 
+    async def run(store: Any) -> ImportReport:
+        metadata = AsyncMetadata(store, prefix=prefix)
+        traces = await open_traces(metadata.backend, artifacts) if artifacts else None
+        return await import_records(metadata, records, progress=progress, traces=traces)
+
     with exit_on_error(as_json=as_json), open_store(**with_local_default(connection)) as store:
         try:
-            report = store.call(
-                lambda inner: import_records(AsyncMetadata(inner, prefix=prefix), records, progress=progress)
-            )
-        except ValueError as error:
+            report = store.call(run)
+        except (ValueError, OSError, MissingExtra) as error:
             if getattr(error, "advice", None) is not None:
                 raise
             _fail_with(error)
@@ -153,12 +169,14 @@ def import_command(
 def print_import_report(report: ImportReport, *, as_json: bool) -> None:
     if as_json:
         counts = {"added": report.added, "there": report.there, "left_out": report.left_out}
+        counts |= {"updated": report.updated, "removed": report.removed}
         tables = {name: {"imported": each.imported, "left": each.left} for name, each in report.tables.items()}
         click.echo(json_text({**counts, "renamed": report.renamed, "conflicts": report.conflicts, "tables": tables}))
         return
     click.echo(f"added: {_counted(report.added)}")
-    if report.there:
-        click.echo(f"there already: {_counted(report.there)}")
+    for label, counted in (("updated", report.updated), ("removed", report.removed), ("there already", report.there)):
+        if counted:
+            click.echo(f"{label}: {_counted(counted)}")
     filled = {name: each for name, each in report.tables.items() if each.imported or each.left}
     for name, rows in filled.items():
         click.echo(f"table {printable(name)}: {rows.imported} of {rows.imported + rows.left} rows imported")
@@ -173,6 +191,8 @@ def print_import_report(report: ImportReport, *, as_json: bool) -> None:
 
 
 def _records(source: str, place: str) -> Iterator[SourceRecord]:
+    if "://" in source or "://" in place:  # it may hold a password, so no message repeats it
+        raise click.UsageError("expected a file; only `synod md import mlflow URL` takes a URL")
     if source == "mlmd":
         from replica.metadata.transfer.from_mlmd import read_mlmd
 

@@ -32,6 +32,7 @@ from replica.metadata.model import RUN_TYPE, Artifact, Execution
 from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.file_paths import hash_path
 from replica.metadata.store import AsyncMetadata
+from replica.metadata.traces.store import open_traces
 from replica.metadata.transfer.exporter import export, origin_of
 from replica.metadata.transfer.files import write_lines
 
@@ -88,7 +89,9 @@ class SnapshotWriter:
                 revision = await metadata.revision()
             exported = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
             report.revision, origin = revision, await origin_of(metadata, revision)
-            report.records = await write_lines(export(metadata, at=revision), exported)
+            traces = await open_traces(metadata.backend, self._roots[0], self._options)
+            stream = export(metadata, at=revision, traces=traces, on_problem=report.problems.append)
+            report.records = await write_lines(stream, exported)
             owners = await self._read_owners(revision)
             exported.seek(0)
             records = await self._save_lines(exported)

@@ -40,6 +40,7 @@ from replica.metadata.relocation import map_custom_uris
 from replica.metadata.storage.file_paths import STORES, hash_path, parse_path, to_location, upload_directory
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.store import AsyncMetadata
+from replica.metadata.traces.store import TraceStore
 from replica.metadata.transfer import records
 from replica.metadata.transfer.exporter import origin_of
 from replica.metadata.transfer.importer import find_imported, import_records
@@ -78,7 +79,7 @@ class SnapshotRestorer:
     def __init__(self, metadata: AsyncMetadata, repository: Repository, root: str, options: StorageOptions) -> None:
         self._metadata, self._db, self._registry = metadata, metadata.backend.db, metadata.backend.files
         self._repository, self._root, self._top = repository, root, Source(root, options)
-        self._mlflow = MlflowStore(metadata, root)
+        self._mlflow, self._options = MlflowStore(metadata, root), options
         self._report = RestoreReport()
         self._conflicts: list[str] = []
         self._catalog: dict[str, CatalogEntry] = {}
@@ -106,7 +107,8 @@ class SnapshotRestorer:
                 for start in range(0, len(uris), BATCH_REGISTRATIONS):
                     await self._register(uris[start : start + BATCH_REGISTRATIONS])
                 moved = (self._with_new_addresses(snapshot, record) for record in _read(exported))
-                report.imported = await import_records(self._metadata, moved)
+                traces = TraceStore(self._metadata.backend, [self._root], self._options)
+                report.imported = await import_records(self._metadata, moved, traces=traces)
         report.imported.conflicts += sorted(self._conflicts)
         report.problems = [*(f"not backed up: {problem}" for problem in snapshot.problems), *sorted(report.problems)]
         return report

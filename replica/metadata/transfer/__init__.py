@@ -1,7 +1,7 @@
 """Export and import of metadata: JSON Lines and Parquet files, MLflow stores and ML Metadata databases.
 
 Every source but MLflow (`from_mlflow`) is read as a stream of the same `records`: types, objects, edges, assets,
-aliases and metric points. One `importer` writes them to a store. Every import has these guarantees:
+aliases, metric points and traces. One `importer` writes them to a store. Every import has these guarantees:
 
 - *Idempotent.* Each imported object commits together with its source id, so a repeated import skips it.
 - *Resumable.* Repeating an interrupted import continues it.

@@ -3,24 +3,29 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from typing import Any, Final
 
-from replica.metadata.model import LOGGED_MODEL_TYPE, AnyObject, Artifact, Execution, Kind, Version
+from replica.metadata.model import EXPERIMENT, LOGGED_MODEL_TYPE, AnyObject, Artifact, Execution, Kind, Version
 from replica.metadata.storage.keys import NONCE_BIT, trailing_id
 from replica.metadata.store import AsyncMetadata
+from replica.metadata.traces.store import TraceStore, open_traces
 from replica.metadata.transfer.records import (
+    VERSION,
+    VERSION_WITHOUT_TRACES,
     AliasRecord,
     AssetRecord,
     EdgeRecord,
     End,
     Header,
+    LeftOut,
     ObjectRecord,
     PointsRecord,
     Record,
     TypeRecord,
     escape_floats,
 )
+from replica.metadata.transfer.traces import export_traces
 
 POINTS_PER_RECORD: Final = 1000
 
@@ -43,22 +48,49 @@ async def export(
     *,
     kind: Kind | None = None,
     at: int | None = None,
+    traces: TraceStore | None = None,
+    on_problem: Callable[[str], object] = lambda _: None,
 ) -> AsyncIterator[Record]:
-    """Yield the records of the objects that match a filter, and of the edges between them.
+    """Yield the records of the objects that match a filter, the edges between them, and the experiments' traces.
 
-    The arguments and errors are those of `AsyncMetadata.find`.
+    The first arguments and the errors are those of `AsyncMetadata.find`. ``traces`` says where their files are, by
+    default in the artifact root that they were written to. ``on_problem`` receives each that cannot be read.
     """
     count = 0
-    async for record in _records(metadata, type, filter, kind, await metadata.at(at)):
+    async for record in _records(metadata, type, filter, kind, await metadata.at(at), traces=traces):
+        if isinstance(record, LeftOut):
+            on_problem(record.what)
         count += 1
         yield record
     yield End(records=count)
 
 
 async def _records(
+    metadata: AsyncMetadata,
+    type: str | None,
+    filter: str,
+    kind: Kind | None,
+    revision: int,
+    *,
+    traces: TraceStore | None,
+) -> AsyncIterator[Record]:
+    has_traces = await metadata.backend.db.get_key(metadata.keys.trace_root, revision) is not None
+    format_version = VERSION if has_traces else VERSION_WITHOUT_TRACES
+    yield Header(origin=await origin_of(metadata, revision), revision=revision, version=format_version)
+    experiments = []
+    async for record in _object_records(metadata, type, filter, kind, revision):
+        if has_traces and isinstance(record, ObjectRecord) and record.type == EXPERIMENT:
+            experiments.append(int(record.id))
+        yield record
+    for experiment in experiments:
+        traces = traces or await open_traces(metadata.backend)
+        async for record in export_traces(traces, experiment, revision):
+            yield record
+
+
+async def _object_records(
     metadata: AsyncMetadata, type: str | None, filter: str, kind: Kind | None, revision: int
 ) -> AsyncIterator[Record]:
-    yield Header(origin=await origin_of(metadata, revision), revision=revision)
     versions: dict[int, Version] = {}
     types = set()
     async for found in metadata.find_all(type, filter, kind=kind, at=revision):

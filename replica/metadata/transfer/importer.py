@@ -39,6 +39,7 @@ from replica.metadata.objects.writer import new_object
 from replica.metadata.storage.codec import encode
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.store import AsyncMetadata
+from replica.metadata.traces.store import TraceStore, open_traces
 from replica.metadata.tracking.lifecycle import define_built_in
 from replica.metadata.tracking.recorder import validate_params
 from replica.metadata.transfer.conflicts import decide
@@ -55,13 +56,15 @@ from replica.metadata.transfer.records import (
     ObjectRecord,
     PointsRecord,
     SourceRecord,
+    TraceRecord,
     TypeRecord,
     unescape_floats,
 )
 from replica.metadata.transfer.report import ImportReport
+from replica.metadata.transfer.traces import TraceLoader
 
-_BATCH_SIZES: Final[dict[object, int]] = {ObjectRecord: 24, EdgeRecord: 40}
-"""Records in one transaction; other kinds are imported one at a time."""
+_BATCH_SIZES: Final[dict[object, int]] = {ObjectRecord: 24, EdgeRecord: 40, TraceRecord: 64}
+"""Records in one batch; other kinds are imported one at a time."""
 
 _TAGS_WITH_OBJECT: Final = TAGS_MAX // 2
 """Tags that are written in the transaction that creates their object; the others follow."""
@@ -74,15 +77,18 @@ async def import_records(
     records: Iterable[SourceRecord] | MlflowSource,
     *,
     progress: Callable[[int], object] = lambda _: None,
+    traces: TraceStore | None = None,
 ) -> ImportReport:
     """Import records, or what `read_mlflow` names. ``progress`` receives the number read so far.
+
+    ``traces`` says where the files of traces go, by default to the artifact root.
 
     Raises:
         AlreadyExists: another import of the same records is under way.
     """
     if isinstance(records, MlflowSource):
         return await import_mlflow(metadata, records, progress)
-    importer = _Importer(metadata)
+    importer = _Importer(metadata, traces)
     read = 0
     for kind, group in itertools.groupby(records, key=type):
         for batch in _batched(group, _BATCH_SIZES.get(kind, 1)):
@@ -107,8 +113,9 @@ async def find_imported(
 class _Importer:
     """The state of one import."""
 
-    def __init__(self, metadata: AsyncMetadata) -> None:
-        self._metadata = metadata
+    def __init__(self, metadata: AsyncMetadata, traces: TraceStore | None) -> None:
+        self._metadata, self._traces = metadata, traces
+        self._trace_loader: TraceLoader | None = None
         self.report = ImportReport()
         self._origin = ""
         self._former_origins: tuple[str, ...] = ()
@@ -128,6 +135,11 @@ class _Importer:
             await self._objects(batch)
         elif kind is EdgeRecord:
             await self._edges(batch)
+        elif kind is TraceRecord:
+            if self._trace_loader is None:
+                traces = self._traces or await open_traces(self._metadata.backend)
+                self._trace_loader = TraceLoader(traces, self._ids, self.report)
+            await self._trace_loader.load(batch)
         else:
             await self._import_one(batch[0])
 
@@ -149,7 +161,7 @@ class _Importer:
                 await self._alias(record)
             case LeftOut(what=what, count=count):
                 report.left_out[what] += count
-            case TypeRecord() | End() | ObjectRecord() | EdgeRecord():
+            case TypeRecord() | End() | ObjectRecord() | EdgeRecord() | TraceRecord():
                 pass
 
     async def _type(self, record: TypeRecord) -> None:

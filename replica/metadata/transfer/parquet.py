@@ -15,9 +15,11 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from replica.metadata.transfer.files import TransferFileError, exported_to
-from replica.metadata.transfer.records import End, PointsRecord, Record, escape_floats, unescape_floats
+from replica.metadata.transfer.records import End, PointsRecord, Record, TraceRecord, escape_floats, unescape_floats
 
 ROW_BATCH: Final = 10_000
+TRACE_BATCH: Final = 64
+"""A trace's row may hold megabytes."""
 
 _KINDS: Final[dict[str, type]] = {str(each.__struct_config__.tag): each for each in get_args(Record)}
 _POINTS: Final = pa.schema(
@@ -29,6 +31,10 @@ _POINTS: Final = pa.schema(
         ("time_ms", pa.int64()),
     ]
 )
+
+
+def _batch_rows(kind: type) -> int:
+    return TRACE_BATCH if kind is TraceRecord else ROW_BATCH
 
 
 def _schema(kind: type) -> pa.Schema:
@@ -86,7 +92,7 @@ async def _write_tables(records: AsyncIterator[Record], directory: Path) -> int:
             count += 1
             name = str(type(record).__struct_config__.tag)
             buffered.setdefault(name, []).extend(_rows(record))
-            if len(buffered[name]) >= ROW_BATCH:
+            if len(buffered[name]) >= _batch_rows(type(record)):
                 write(name)
         for name in list(buffered):
             write(name)
@@ -109,7 +115,7 @@ def read_parquet(directory: Path) -> Iterator[Record]:
 
 def _records(path: Path, kind: type) -> Iterator[Record]:
     fields = {each.name: each for each in msgspec.structs.fields(kind)}
-    for batch in pq.ParquetFile(path).iter_batches(batch_size=ROW_BATCH):
+    for batch in pq.ParquetFile(path).iter_batches(batch_size=_batch_rows(kind)):
         rows = batch.to_pylist()
         if kind is PointsRecord:
             begin = 0

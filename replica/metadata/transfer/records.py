@@ -14,8 +14,11 @@ import msgspec
 from replica.metadata.model import AssetKind, Best, EdgeKind, Kind, ValueType
 
 FORMAT: Final = "synod-metadata"
-VERSION: Final = 2
-"""2 added the parameters of runs, models, and the types of `start_run`."""
+VERSION: Final = 3
+"""2 added the parameters of runs, models, and the types of `start_run`; 3 added traces."""
+
+VERSION_WITHOUT_TRACES: Final = 2
+"""The export of a store without traces has this version, so that earlier releases read it."""
 
 NUMBER: Final = "$number"
 NON_FINITE: Final = {"NaN": math.nan, "Infinity": math.inf, "-Infinity": -math.inf}
@@ -28,7 +31,7 @@ class Header(msgspec.Struct, frozen=True, kw_only=True, tag_field="record", tag=
     """Identifies the source, so that an import recognizes what it imported from there before."""
     revision: int = 0
     format: str = FORMAT
-    version: int = VERSION
+    version: int = VERSION_WITHOUT_TRACES
 
 
 class FormerOrigins(msgspec.Struct, frozen=True, kw_only=True):
@@ -102,6 +105,17 @@ class AliasRecord(msgspec.Struct, frozen=True, kw_only=True, tag_field="record",
     target: str
 
 
+class TraceRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag_field="record", tag="trace"):
+    """A trace. A large one takes consecutive records, and only the last has ``info``."""
+
+    id: str
+    experiment: str
+    info: dict[str, Any] = {}
+    """The summary, with tags, assessments and links."""
+    data: str = ""
+    """The JSON text of ``spans`` and ``files``, or a part of it."""
+
+
 class LeftOut(msgspec.Struct, frozen=True, kw_only=True, tag_field="record", tag="left out"):
     """A count of source items that have no counterpart in this store."""
 
@@ -116,7 +130,16 @@ class End(msgspec.Struct, frozen=True, kw_only=True, tag_field="record", tag="en
 
 
 Record: TypeAlias = (
-    Header | TypeRecord | AssetRecord | ObjectRecord | EdgeRecord | PointsRecord | AliasRecord | LeftOut | End
+    Header
+    | TypeRecord
+    | AssetRecord
+    | ObjectRecord
+    | EdgeRecord
+    | PointsRecord
+    | AliasRecord
+    | TraceRecord
+    | LeftOut
+    | End
 )
 
 SourceRecord: TypeAlias = Record | FormerOrigins

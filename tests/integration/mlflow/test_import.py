@@ -1,6 +1,6 @@
-"""Two default MLflow servers are imported into one store, and MLflow's client reads the same from both sides.
+"""Real MLflow stores are imported, and MLflow's client reads the same from both sides.
 
-The second server is MLflow 2 if the peer ``mlflow2`` is installed.
+Of two SQLite servers, the second is MLflow 2 if the peer ``mlflow2`` is installed.
 """
 
 import json
@@ -9,6 +9,7 @@ import shutil
 import signal
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import NamedTuple
 
@@ -19,12 +20,17 @@ import synod
 from bench.micro.micro_metadata.mlflow_server import mlflow_server
 from replica.cli import main
 from replica.metadata.check import check
+from replica.metadata.transfer import import_records
+from replica.metadata.transfer.from_mlflow import read_mlflow
 from tests.support.mlflow import console_process, find_mlflow_python, mlflow_python, run_script
+from tests.support.postgresql import PASSWORD, postgresql_server
 from tests.support.replica_process import replica_process
+from tests.support.trainings import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(3000)]
 
 PROGRAMS = Path(__file__).parent / "programs"
+LIVE = PROGRAMS / "live_for_import.py"
 
 DIE_MIDWAY = """
 import os, sys, synod
@@ -139,3 +145,88 @@ def test_two_databases_are_read_back_through_mlflows_client(tmp_path):
                 name = compare(source, after, report["renamed"])["classifier"]
                 files = synod.download(f"{name}@champion", target=tmp_path / f"{label}.model", endpoints=endpoint)
                 assert f"{label} 1".encode() in (files / "python_model.pkl").read_bytes()
+
+
+def read_traces(python, url, directory, **environment):
+    run_script(python, LIVE, url, "read", cwd=directory, **environment)
+    return json.loads((directory / "traces.json").read_text())
+
+
+def run_import(endpoint, place, *options):
+    result = CliRunner().invoke(
+        main,
+        ["md", "import", "mlflow", place, "--endpoints", endpoint, "--timeout", "60", *options],
+        catch_exceptions=False,
+    )
+    assert PASSWORD not in result.output
+    return result
+
+
+def test_a_server_on_postgresql_is_imported_while_it_is_written_and_then_again(tmp_path, monkeypatch):
+    pytest.importorskip("psycopg")
+    monkeypatch.chdir(tmp_path)
+    python, root, progress = mlflow_python(), str(tmp_path / "root"), tmp_path / "progress"
+    progress.touch()
+    with (
+        postgresql_server() as database,
+        mlflow_server(python, database, tmp_path) as (url, _),
+        replica_process(tmp_path / "replica") as endpoint,
+        synod.connect(endpoint, timeout_s=60) as store,
+        ThreadPoolExecutor(1) as pool,
+    ):
+        run_script(python, PROGRAMS / "fill_for_import.py", url, "one", cwd=tmp_path)
+        writer = pool.submit(run_script, python, LIVE, url, "fill", "write", "change", cwd=tmp_path)
+        steps = []
+
+        def wait_for_writes(read):
+            if read == 1:
+                steps.append(progress.stat().st_size)
+                wait_until(lambda: writer.done() or progress.stat().st_size > steps[-1] + 3, "MLflow's writer", 600)
+
+        try:
+            wait_for_writes(1)
+            source = read_mlflow(database, artifacts=root, copy_artifacts=True)
+            store.call(lambda inner: import_records(synod.AsyncMetadata(inner), source, progress=wait_for_writes))
+        finally:
+            (tmp_path / "stop").touch()
+            writer.result()
+        md = synod.Metadata(store)
+        ahead, behind = (len(list(md.metric(md.by_name("synod.run", name), "live"))) for name in ("ahead", "behind"))
+        assert 0 < behind <= ahead <= min(behind, steps[-1]) + 1, "nothing that was written after the snapshot"
+
+        options = ("--copy-artifacts", "--artifacts", root, "--json")
+        report = json.loads(run_import(endpoint, database, *options).stdout)
+        assert (report["conflicts"], [name for name, rows in report["tables"].items() if rows["left"]]) == (
+            [],
+            ["model_version_tags"],
+        )
+        revision = md.revision()
+        assert run_import(endpoint, database.replace("+psycopg", "+psycopg2"), *options).exit_code == 0
+        assert md.revision() == revision
+        assert "authentication failed" in run_import(endpoint, database.replace("@", "x@")).output
+        assert "not an MLflow database" in run_import(endpoint, database.removesuffix("postgres") + "template1").output
+        assert not store.call(check).faults
+        assert not any(PASSWORD.encode() in each.key + each.value for each in store.prefix("md/"))
+
+        before, traces = read_everything(python, url, tmp_path), read_traces(python, url, tmp_path)
+        shutil.rmtree(tmp_path / "mlartifacts")
+        with console_process(endpoint, root) as console:
+            after = read_everything(python, console.url, tmp_path)
+            assert {kind: each.keys() for kind, each in after.items()} == {
+                kind: each.keys() for kind, each in before.items()
+            }
+            assert not report["renamed"]
+            compare(Source(python, tmp_path, before), after, [])
+            assert len(traces) > 4
+            assert read_traces(python, console.url, tmp_path) == traces
+
+
+def test_the_traces_and_prompts_of_a_moved_directory_are_read_back(tmp_path):
+    python, root, uri = mlflow_python(), str(tmp_path / "root"), (tmp_path / "mlruns").as_uri()
+    run_script(python, LIVE, uri, "fill", cwd=tmp_path, MLFLOW_ALLOW_FILE_STORE="true")
+    before = read_traces(python, uri, tmp_path, MLFLOW_ALLOW_FILE_STORE="true")
+    moved = (tmp_path / "mlruns").rename(tmp_path / "moved")
+    with replica_process(tmp_path / "replica") as endpoint, console_process(endpoint, root) as console:
+        report = json.loads(run_import(endpoint, str(moved), "--artifacts", root, "--json").stdout)
+        assert (report["added"]["traces"], report["left_out"]) == (3, {})
+        assert read_traces(python, console.url, tmp_path) == before

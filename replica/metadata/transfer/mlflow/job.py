@@ -10,8 +10,9 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from replica.client import Delete, Put, Transaction
+from replica.client import Delete, Put
 from replica.client.errors import Conflict, NotCommitted
+from replica.kv.operations import Transaction
 from replica.metadata.errors import AlreadyExists, Referenced
 from replica.metadata.metrics.series import STEP_MAX
 from replica.metadata.metrics.summaries import point_order

@@ -195,7 +195,7 @@ def description_tag(job: ImportJob, row: Row) -> dict[str, str]:
 async def alias_fields(job: ImportJob, asset: Asset) -> dict[str, Any]:
     """Return the native id that each alias of a model names here."""
     aliases = await job.backend.assets.aliases_of(asset.id, asset.name, await job.metadata.revision())
-    return prefixed("aliases", {alias: version.id for alias, version in aliases.items()})
+    return prefixed("aliases", aliases)
 
 
 async def version_fields(job: ImportJob, version: Artifact) -> dict[str, Any]:

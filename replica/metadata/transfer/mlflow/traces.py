@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 from collections import Counter
 from typing import Any, Final
@@ -11,9 +12,8 @@ import msgspec
 from replica.client.errors import TooLarge
 from replica.datasets.content.errors import ContentError
 from replica.metadata.errors import InvalidValue
-from replica.metadata.traces.files import TRACE_BYTES_MAX
+from replica.metadata.traces.files import TRACE_BYTES_MAX, UPLOADED_SPANS
 from replica.metadata.traces.model import LOCATION_TAG, SOURCE_RUN, SPANS_LOCATION_TAG, Span, Trace, TraceInfo
-from replica.metadata.traces.retention import delete_traces
 from replica.metadata.traces.store import TraceStore
 from replica.metadata.transfer.mlflow.artifacts import ArtifactCopier
 from replica.metadata.transfer.mlflow.baselines import Baselines, Fields, Merge, prefixed, select
@@ -22,8 +22,6 @@ from replica.metadata.transfer.mlflow.job import ImportJob, fingerprint
 from replica.metadata.transfer.mlflow.registry import RegistryImporter
 from replica.metadata.transfer.mlflow.source import Row
 from replica.metadata.transfer.mlflow.trace_rows import to_assessment, to_trace_info
-
-SPANS_FILE: Final = "traces.json"
 
 _ATTRIBUTES: Final = ("time_ms", "duration_ms", "state", "client_request_id", "request_preview", "response_preview")
 _ATTACHMENT: Final = re.compile(rb"mlflow-attachment://([0-9a-f-]{36})")
@@ -129,10 +127,10 @@ class TraceImporter:
                 self._job.conflict(f"the trace {trace.info.trace_id} lacks {name}: {error}")
             return name in trace.files
 
-        if not trace.spans and tags.get(SPANS_LOCATION_TAG, "ARTIFACT_REPO") == "ARTIFACT_REPO":
-            if trace.info.state == "IN_PROGRESS" or not await read(SPANS_FILE):
-                return False
-        attachments = set(_ATTACHMENT.findall(trace.files.get(SPANS_FILE) or msgspec.json.encode(trace.spans)))
+        uploaded = not trace.spans and tags.get(SPANS_LOCATION_TAG, "ARTIFACT_REPO") == "ARTIFACT_REPO"
+        if uploaded and (trace.info.state == "IN_PROGRESS" or not await read(UPLOADED_SPANS)):
+            return False
+        attachments = set(_ATTACHMENT.findall(trace.files.get(UPLOADED_SPANS) or msgspec.json.encode(trace.spans)))
         return all([await read(f"attachments/{each.decode()}") for each in sorted(attachments)])
 
     async def _store(self, experiment: int, trace: Trace, merge: Merge) -> None:
@@ -153,7 +151,7 @@ class TraceImporter:
         for record in (await self._traces.table.read([merge.identity]))[0]:
             if not merge.may_remove(f"the trace {merge.identity}", changed=merge.is_changed(_to_fields(record.info))):
                 return
-            await delete_traces(self._traces, record.experiment, [merge.identity])
+            await self._traces.update(merge.identity, lambda *_: asyncio.sleep(0))
             self._job.count("traces", removed=1)
         await merge.forget()
 

@@ -126,7 +126,9 @@ class VersionImporter:
         if merge.is_first and not merge.content and ours["current_stage"] == mapping.NO_STAGE:
             await merge.log({"current_stage": mapping.NO_STAGE})  # a version is created without its stage
         changes = await merge.begin(f"the model version {here.name}", ours, theirs)
-        time_ms = max(here.update_time_ms, row["last_updated_time"] or 0)
+        time_ms = row["last_updated_time"] or here.create_time_ms
+        if merge.is_changed(ours | changes):
+            time_ms = max(time_ms, here.update_time_ms)
 
         async def build(txn: TransactionBuilder) -> None:
             version = await self._backend.writer.read_for_update(txn, here.id)

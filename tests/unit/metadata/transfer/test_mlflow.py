@@ -1,101 +1,43 @@
-"""Imports of MLflow's stores. ``written/`` holds a directory and the dump of a database that MLflow 3.18 wrote."""
+"""Imports of MLflow's stores."""
 
 import asyncio
 import itertools
 import math
 import sqlite3
-import tarfile
 from collections import Counter
 from contextlib import closing
-from pathlib import Path
 
 import pytest
 
-from replica.client import connect_async
 from replica.client.errors import Unavailable
 from replica.metadata import AsyncMetadata
-from replica.metadata.check import check
 from replica.metadata.mlflow import MlflowError, MlflowStore
 from replica.metadata.tracking.files import fetch_files
-from replica.metadata.transfer import TransferFileError, export, import_records
+from replica.metadata.transfer import TransferFileError, import_records
 from replica.metadata.transfer.from_mlflow import read_mlflow
 from replica.metadata.transfer.records import AliasRecord, EdgeRecord, Header, ObjectRecord, PointsRecord, TypeRecord
-
-WRITTEN = Path(__file__).parent / "written"
-FIRST, CHILD, THIRD = (
-    "7214109b81e04f5bab2528f649f2f9f8",
-    "5acabc0355e24adb8b047c7b43f828b1",
-    "bf9a33229e1b498bb3b22f0e12bb7f27",
+from tests.unit.metadata.transfer.mlflow_sources import (
+    CHILD,
+    FIRST,
+    MODEL,
+    MORE,
+    THIRD,
+    as_dict,
+    bring,
+    census,
+    checked_store,
+    database,
+    directory,
 )
-MODEL = "m-" + "a" * 32
 
-MORE = f"""
-UPDATE experiments SET artifact_location = 'mlflow-artifacts:/' || experiment_id, creation_time = 100 + experiment_id;
-UPDATE runs SET artifact_uri = 'mlflow-artifacts:/1/' || run_uuid || '/artifacts';
-UPDATE registered_models SET description = 'about';
-INSERT INTO experiment_tags VALUES ('team', 'vision', 1);
-INSERT INTO tags VALUES ('mlflow.parentRunId', '{THIRD}', '{FIRST}'), ('empty', '', '{FIRST}');
-INSERT INTO params VALUES ('eps', '1e-5', '{FIRST}');
-INSERT INTO metrics VALUES ('loss', 9, 5, '{FIRST}', -1, 0);
-INSERT INTO datasets VALUES ('d1', 1, 'iris', 'abc', 'local', 'iris.csv', NULL, NULL);
-INSERT INTO inputs VALUES ('i1', 'DATASET', 'd1', 'RUN', '{FIRST}', 0),
-    ('i2', 'RUN_OUTPUT', '{FIRST}', 'MODEL_OUTPUT', '{MODEL}', 7);
-INSERT INTO input_tags VALUES ('i1', 'mlflow.data.context', 'train');
-INSERT INTO logged_models VALUES
-    ('{MODEL}', 1, 'net', 'mlflow-artifacts:/1/models/{MODEL}/artifacts', 5, 6, 2, 'active', NULL, '{FIRST}', NULL);
-INSERT INTO logged_model_params VALUES ('{MODEL}', 1, 'depth', '3');
-INSERT INTO logged_model_tags VALUES ('{MODEL}', 1, 'mlflow.modelVersions', '[{{"name": "iris-model", "version": 3}}]');
-INSERT INTO logged_model_metrics VALUES ('{MODEL}', 'acc', 5, 0, 0.5, 1, '{FIRST}', NULL, 'iris', 'abc');
-INSERT INTO model_versions
-    (name, version, creation_time, last_updated_time, current_stage, source, storage_location, description) VALUES
-    ('iris-model', 3, 8, 9, 'Staging', 'models:/{MODEL}', 'mlflow-artifacts:/1/models/{MODEL}/artifacts', 'third'),
-    ('iris-model', 4, 8, 9, 'Deleted_Internal', 'REDACTED-SOURCE-PATH', 's3://gone', NULL);
-INSERT INTO model_version_tags (key, value, name, version) VALUES ('ok', 'yes', 'iris-model', 3);
-INSERT INTO registered_model_aliases (alias, version, name) VALUES ('next', 3, 'iris-model');
-"""
-
-
-@pytest.fixture
-async def store(tmp_path, monkeypatch):
-    monkeypatch.setenv("SYNOD_ARTIFACTS", str(tmp_path / "root"))
-    async with connect_async("memory:") as connected:
-        yield MlflowStore(AsyncMetadata(connected), str(tmp_path / "root"))
-        assert not (await check(connected)).faults
-
-
-def database(path, changes=MORE, replace=()):
-    script = (WRITTEN / "mlflow.sql").read_text("utf-8") + changes
-    for old, new in replace:
-        script = script.replace(old, new)
-    with closing(sqlite3.connect(path)) as db:
-        db.executescript("PRAGMA synchronous = OFF;" + script)
-    return f"sqlite:///{path}"
-
-
-async def bring(store, place, **options):
-    return await import_records(store.metadata, read_mlflow(place, **options))
-
-
-def as_dict(pairs):
-    return {each.key: each.value for each in pairs}
-
-
-async def census(metadata):
-    """Count the records of a store by kind, and its tags, parameters and points."""
-    found = Counter()
-    async for record in export(metadata):
-        found[getattr(record, "type", type(record).__name__)] += 1
-        found.update({name: len(getattr(record, name, ())) for name in ("tags", "params", "points")})
-    return found
+store = pytest.fixture(checked_store)
 
 
 @pytest.fixture(params=["database", "directory"])
 def place(request, tmp_path):
     if request.param == "database":
         return database(tmp_path / "mlflow.db", "")
-    with tarfile.open(WRITTEN / "mlruns.tar.xz") as archive:
-        archive.extractall(tmp_path, filter="data")
-    return str(tmp_path / "mlruns")
+    return str(directory(tmp_path))
 
 
 async def test_runs_are_imported_with_parameters_metrics_and_models(store, place):
@@ -236,8 +178,7 @@ async def test_every_row_is_accounted_for(store, tmp_path):
             counts = {name: db.execute(f'SELECT count(*) FROM "{name}"').fetchone()[0] for name in tables}
         assert {name: each.imported + each.left for name, each in report.tables.items()} == counts
         left = {name: each.left for name, each in report.tables.items() if each.left}
-        registry = dict.fromkeys(("registered_models", "registered_model_tags", "registered_model_aliases"), 1)
-        assert left == {"a future table": 2, "tags": 2, "metrics": 1, **registry}
+        assert left == {"a future table": 2, "tags": 2, "metrics": 1, "registered_model_aliases": 1}
         assert sum(report.left_out.values()) == sum(left.values())
 
 
@@ -289,32 +230,6 @@ async def test_artifacts_that_are_not_found_keep_their_uri_and_are_reported(stor
     report = await bring(store, place, copy_artifacts=True)
     assert (await store.runs.info(CHILD)).artifact_uri == elsewhere
     assert sorted(report.left_out.values()) == [1, 4]
-
-
-async def test_a_later_import_reports_the_changes_that_it_does_not_carry_over(store, tmp_path):
-    await bring(store, database(tmp_path / "before"))
-    changes = f"""
-        UPDATE tags SET value = 'changed' WHERE run_uuid = '{FIRST}' AND key IN ('stage', 'mlflow.runName');
-        UPDATE runs SET lifecycle_stage = 'deleted' WHERE run_uuid = '{CHILD}';
-        UPDATE runs SET status = 'FINISHED' WHERE run_uuid = '{THIRD}';
-        UPDATE experiments SET lifecycle_stage = 'deleted' WHERE experiment_id = 1;
-        UPDATE logged_models SET lifecycle_stage = 'deleted';
-        UPDATE logged_model_tags SET tag_value = '[]';
-        UPDATE registered_models SET description = 'changed';
-        UPDATE model_versions SET current_stage = 'Archived' WHERE version = 3;
-        UPDATE model_versions SET current_stage = 'Deleted_Internal' WHERE version = 1;
-    """
-    report = await bring(store, database(tmp_path / "after", MORE + changes))
-    assert {each.replace(" keeps its own values of", "") for each in report.conflicts} == {
-        f"the run {FIRST}: run_name, tags.stage",
-        f"the run {CHILD}: lifecycle_stage",
-        f"the run {THIRD}: status",
-        "the experiment 'iris 🌸': lifecycle_stage",
-        f"the logged model {MODEL}: lifecycle_stage, tags.mlflow.modelVersions",
-        "the model 'iris-model': tags.synod.description",
-        "the model version iris-model@3: current_stage",
-        "the model version iris-model@1: current_stage",
-    }
 
 
 async def test_what_an_earlier_release_imported_is_completed_in_place(store, tmp_path):

@@ -123,3 +123,20 @@ async def test_a_file_that_is_not_its_database_is_rejected_by_name(md, tmp_path,
         path.write_bytes(content)
     with pytest.raises(TransferFileError, match=r"odd\.db"):
         await import_records(md, read_mlmd(path))
+
+
+def test_booleans_of_copied_tables_are_read_as_booleans(tmp_path):
+    native = custom("flag", "bool_value", 0)
+    copied = (
+        custom("flag", "bool_value", "'f'")
+        + "UPDATE ArtifactProperty SET is_custom_property = iif(is_custom_property, 't', 'f');"
+    )
+    first, second = (
+        [
+            msgspec.json.encode(each, order="sorted")
+            for each in read_mlmd(database(tmp_path / name, script))
+            if isinstance(each, ObjectRecord)
+        ]
+        for name, script in (("native", native), ("copied", copied))
+    )
+    assert first == second

@@ -1,0 +1,127 @@
+"""Traces in an export. They carry their spans and attachments, which no URI names."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import AsyncIterator, Mapping, Sequence
+from typing import Final
+
+import msgspec
+
+from replica.datasets.content.errors import ContentError
+from replica.metadata.mlflow.mapping import padded_native_id
+from replica.metadata.storage.transaction import TransactionBuilder
+from replica.metadata.traces import model
+from replica.metadata.traces.model import SOURCE_RUN, Span, Trace, TraceInfo
+from replica.metadata.traces.store import TraceStore, map_concurrently, split_by_size
+from replica.metadata.transfer.files import TransferFileError
+from replica.metadata.transfer.records import LeftOut, TraceRecord
+from replica.metadata.transfer.report import ImportReport
+
+PART_CHARACTERS: Final = 1 << 20
+
+
+class _Payload(msgspec.Struct, omit_defaults=True):
+    spans: list[Span] = []
+    files: dict[str, bytes] = {}
+
+
+async def export_traces(traces: TraceStore, experiment: int, revision: int) -> AsyncIterator[TraceRecord | LeftOut]:
+    """Yield the traces of an experiment. One whose files cannot be read keeps its summary, and is reported."""
+
+    async def read(record: model.TraceRecord) -> Trace | LeftOut:
+        try:
+            return await traces.read_whole(record)
+        except (ContentError, OSError) as error:
+            return LeftOut(what=f"the spans and files of the trace {record.info.trace_id}: {error}")
+
+    async for page in traces.table.pages(revision, experiment):
+        for group in split_by_size(page):
+            for record, found in zip(group, await map_concurrently(read, group), strict=True):
+                payload = _Payload(found.spans, found.files) if isinstance(found, Trace) else _Payload()
+                text = msgspec.json.encode(payload).decode()
+                for start in range(0, len(text), PART_CHARACTERS):
+                    end = start + PART_CHARACTERS
+                    info = msgspec.to_builtins(record.info) if end >= len(text) else {}
+                    yield TraceRecord(
+                        id=record.info.trace_id, experiment=str(experiment), info=info, data=text[start:end]
+                    )
+                if isinstance(found, LeftOut):
+                    yield found
+
+
+class TraceLoader:
+    """Imports the traces of an export. One that is here keeps its summary, and gets back the files that it has lost."""
+
+    def __init__(self, traces: TraceStore, ids: Mapping[str, int], report: ImportReport) -> None:
+        self._traces, self._ids, self._report = traces, ids, report
+        self._parts: list[str] = []
+
+    async def load(self, batch: Sequence[TraceRecord]) -> None:
+        """Import the traces that end in a batch. Raises `TransferFileError`."""
+        complete = []
+        for record in batch:
+            self._parts.append(record.data)
+            if not record.info:
+                continue
+            trace = self._assemble(record)
+            if record.experiment in self._ids:
+                complete.append((self._ids[record.experiment], trace))
+            else:
+                self._report.left_out["traces of what was not brought along"] += 1
+        records, _ = await self._traces.table.read([trace.info.trace_id for _, trace in complete])
+        known = {record.info.trace_id: record for record in records}
+        fresh: dict[int, list[Trace]] = {}
+        for experiment, trace in complete:
+            if trace.info.trace_id in known:
+                await self._repair(known[trace.info.trace_id], trace)
+            else:
+                fresh.setdefault(experiment, []).append(trace)
+        self._report.there += Counter(traces=len(known))
+        for experiment, group in fresh.items():
+            self._report.added["traces"] += await self._traces.write_all(experiment, group)
+
+    def _assemble(self, record: TraceRecord) -> Trace:
+        text, self._parts = "".join(self._parts), []
+        try:
+            info, payload = msgspec.convert(record.info, TraceInfo), msgspec.json.decode(text, type=_Payload)
+        except (msgspec.MsgspecError, RecursionError) as error:
+            raise TransferFileError(f"the trace {record.id[:80]!r} is damaged: {error}") from None
+        info.runs = list(map(self._run_id, info.runs))
+        if SOURCE_RUN in info.metadata:
+            info.metadata[SOURCE_RUN] = self._run_id(info.metadata[SOURCE_RUN])
+        return Trace(info, payload.spans, payload.files)
+
+    def _run_id(self, run_id: str) -> str:
+        """Return a run's id here. It changes if it spells a native id."""
+        identity = self._ids.get(str(padded_native_id(run_id)))
+        return run_id if identity is None else f"{identity:032x}"
+
+    async def _repair(self, record: model.TraceRecord, trace: Trace) -> None:
+        files = self._traces.files
+        if trace.files:
+            present = await asyncio.to_thread(files.read_uploads, record)
+            missing = {name: content for name, content in trace.files.items() if name not in present}
+            await asyncio.to_thread(files.write_uploads, record, missing)
+        spans, readable = [], []
+        for stored in record.batches:
+            try:
+                spans += await asyncio.to_thread(files.read_batches, [stored])
+                readable.append(stored)
+            except ContentError as error:
+                if isinstance(error, OSError | ImportError):  # the storage failed; the file may be intact
+                    raise
+        lost = {span.span_id for span in trace.spans} - {span.span_id for span in spans}
+        if not lost:
+            return
+        batch = await self._traces.write_batch([span for span in trace.spans if span.span_id in lost])
+
+        async def add(_txn: TransactionBuilder, current: model.TraceRecord | None) -> model.TraceRecord | None:
+            if current is not None:
+                kept = [each for each in current.batches if each in readable or each not in record.batches]
+                current.batches = [batch, *kept]
+            return current
+
+        await self._traces.commit_batch(record.info.trace_id, batch, add)
+        self._report.added["spans"] += len(lost)
