@@ -14,12 +14,12 @@ import msgspec
 
 from replica.client.errors import NotCommitted
 from replica.datasets.content.errors import ContentError, NoData
-from replica.datasets.content.sources import default_location
 from replica.metadata.backend import Backend
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.traces.files import TRACE_BYTES_MAX, TraceFiles, digest_of, merge_spans
 from replica.metadata.traces.model import COST, DERIVED_TAGS, TOKEN_USAGE, Span, SpanBatch, Trace, TraceRecord
 from replica.metadata.traces.records import TraceTable, decode_record
+from replica.metadata.tracking.settings import artifact_location
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -66,7 +66,7 @@ async def open_traces(
     """Return a store's traces. Their root is ``artifacts``, else the one last written to, else the default one."""
     await backend.db.open_nearby()
     (recorded,) = await backend.db.fetch_nearby([backend.keys.trace_root])
-    roots = [os.fspath(artifacts or ""), recorded.value.decode() if recorded else "", default_location()]
+    roots = [os.fspath(artifacts or ""), recorded.value.decode() if recorded else "", artifact_location()]
     return TraceStore(backend, list(filter(None, roots)), storage_options)
 
 

@@ -181,7 +181,7 @@ def test_a_server_on_postgresql_is_imported_while_it_is_written_and_then_again(t
         def wait_for_writes(read):
             if read == 1:
                 steps.append(progress.stat().st_size)
-                wait_until(lambda: writer.done() or progress.stat().st_size > steps[-1] + 3, "MLflow's writer", 600)
+                wait_until(lambda: writer.done() or progress.stat().st_size > steps[-1] + 3, "MLflow's writer")
 
         try:
             wait_for_writes(1)
@@ -206,7 +206,8 @@ def test_a_server_on_postgresql_is_imported_while_it_is_written_and_then_again(t
         assert "authentication failed" in run_import(endpoint, database.replace("@", "x@")).output
         assert "not an MLflow database" in run_import(endpoint, database.removesuffix("postgres") + "template1").output
         assert not store.call(check).faults
-        assert not any(PASSWORD.encode() in each.key + each.value for each in store.prefix("md/"))
+        stored = store.call(lambda inner: synod.AsyncMetadata(inner).backend.db.read_prefix(b"md/", revision))
+        assert not any(PASSWORD.encode() in each.key + each.value for each in stored)
 
         before, traces = read_everything(python, url, tmp_path), read_traces(python, url, tmp_path)
         shutil.rmtree(tmp_path / "mlartifacts")

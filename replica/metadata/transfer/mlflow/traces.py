@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import re
 from collections import Counter
 from typing import Any, Final
@@ -14,6 +13,7 @@ from replica.datasets.content.errors import ContentError
 from replica.metadata.errors import InvalidValue
 from replica.metadata.traces.files import TRACE_BYTES_MAX, UPLOADED_SPANS
 from replica.metadata.traces.model import LOCATION_TAG, SOURCE_RUN, SPANS_LOCATION_TAG, Span, Trace, TraceInfo
+from replica.metadata.traces.retention import delete_traces
 from replica.metadata.traces.store import TraceStore
 from replica.metadata.transfer.mlflow.artifacts import ArtifactCopier
 from replica.metadata.transfer.mlflow.baselines import Baselines, Fields, Merge, prefixed, select
@@ -151,7 +151,7 @@ class TraceImporter:
         for record in (await self._traces.table.read([merge.identity]))[0]:
             if not merge.may_remove(f"the trace {merge.identity}", changed=merge.is_changed(_to_fields(record.info))):
                 return
-            await self._traces.update(merge.identity, lambda *_: asyncio.sleep(0))
+            await delete_traces(self._traces, record.experiment, [merge.identity])
             self._job.count("traces", removed=1)
         await merge.forget()
 
