@@ -1,5 +1,6 @@
 """`synod.start_run`, `synod.set_alias` and `synod.download`, on a store of their own."""
 
+import pickle
 import shutil
 import threading
 from collections.abc import Mapping
@@ -122,3 +123,15 @@ def test_a_checkpoint_whose_upload_outlasts_the_run_is_left_for_sync(tmp_path, m
         (tmp_path / "storage").unlink()
     assert sync().status == "uploaded"
     assert synod.download(name).read_text() == "first"
+
+
+def test_a_worker_uploads_in_the_background():
+    with synod.start_run() as run:
+        worker = pickle.loads(pickle.dumps(run))
+        try:
+            assert worker.log_artifact("checkpoint.pt", "shard", background=True) is None
+            worker.flush()
+            assert synod.download(run, "shard").read_text() == "first"
+        finally:
+            worker._started.worker().release()
+            worker._metadata.store.close()
