@@ -27,6 +27,9 @@ ZOO_ARGS ?=
 MUTANTS_ARGS ?=
 FUZZ_ARGS ?=
 PEERS_ARGS ?=
+FIGURES_ARGS ?=
+# MLflow is measured on the same interpreter as Synod, which that of .peers need not be.
+MLFLOW_VENV ?= $(VENV)-mlflow
 
 # The generator has no wheels for Python 3.13 and later, and wants an older protobuf: it lives by itself.
 PROTOS_VENV ?= .venv-protos
@@ -89,6 +92,15 @@ check: $(VENV)/.stamp-dev ## format, lint, types, import rules, generated code, 
 docs: $(VENV)/.stamp-docs ## build the manual into build/site; warnings are errors
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build
 	@echo "Open build/site/index.html, or serve it with search: $(BIN)/mkdocs serve"
+
+.PHONY: figures
+figures: $(VENV)/.stamp-dev $(MLFLOW_VENV)/.stamp ## measure and rewrite the performance page, on a quiet machine (FIGURES_ARGS=--help)
+	@$(BIN)/python -m bench.figures run --mlflow $(MLFLOW_VENV)/bin/python $(FIGURES_ARGS)
+
+$(MLFLOW_VENV)/.stamp: | $(VENV)/.stamp-dev
+	$(call environment,$(MLFLOW_VENV),$(BIN)/python)
+	@$(MLFLOW_VENV)/bin/python -m pip install --quiet --disable-pip-version-check mlflow==3.19.0 psycopg2-binary "psycopg[binary]"
+	@touch $@
 
 .PHONY: screenshots
 screenshots: $(VENV)/.stamp-dev ## retake the pictures of the console and of a report (needs chromium and chromedriver)

@@ -100,6 +100,7 @@ nav:
       - reference/mlflow.md
       - reference/protocols.md
       - reference/performance.md
+      - reference/study.md
       - reference/stability.md
   - Internals:
       - internals/architecture.md

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import json
 import math
 import random
 import statistics
@@ -19,6 +20,7 @@ import time
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from itertools import product
+from typing import Any
 
 from deploy.drivers.base import free_ports
 from replica.client import AsyncStore, Compare, Put, connect_async
@@ -84,19 +86,18 @@ async def time_pair(stores: list[AsyncStore], name: str, in_flight: int) -> list
     return seconds
 
 
-def report(name: str, in_flight: int, pairs: list[list[float]]) -> None:
-    """Print the first store's cost, and what the second adds to it."""
+def summarize(pairs: list[list[float]]) -> dict[str, float]:
+    """Return the first store's cost, and the fraction that the second adds to it, with its interval."""
     pairs = sorted(pairs, key=sum)[: 1 + len(pairs) // 4]  # the others were disturbed more
     added = sorted(second / first - 1 for first, second in pairs)
     rank = max(0, int(len(pairs) / 2 - math.sqrt(len(pairs))))
-    sys.stdout.write(
-        f"{name:12s}{in_flight:3d} in flight {1e6 * statistics.median(first for first, _ in pairs):7.1f} µs  "
-        f"{statistics.median(added):+.1%} ({added[rank]:+.1%} to {added[-1 - rank]:+.1%})\n"
-    )
+    cpu_us = 1e6 * statistics.median(first for first, _ in pairs)
+    return {"cpu_us": cpu_us, "added": statistics.median(added), "low": added[rank], "high": added[-1 - rank]}
 
 
-async def measure(count: int) -> None:
+async def measure(count: int) -> list[dict[str, Any]]:
     """Measure ``count`` pairs for each kind of request and number in flight."""
+    rows: list[dict[str, Any]] = []
     async with AsyncExitStack() as stack:
         roots: list[AsyncStore] = []
         stores: list[AsyncStore] = []
@@ -111,13 +112,18 @@ async def measure(count: int) -> None:
                 pairs += [await time_pair(stores, name, in_flight) for _ in range(max(1, count // 2))]
                 roots.reverse()
                 stores.reverse()
-            report(name, in_flight, pairs)
+            rows.append({"request": name, "in_flight": in_flight, **summarize(pairs)})
+    return rows
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m bench.micro.micro_auth")
     parser.add_argument("--pairs", type=int, default=400)
-    asyncio.run(measure(parser.parse_args().pairs))
+    parser.add_argument("--json", action="store_true")
+    options = parser.parse_args()
+    rows = asyncio.run(measure(options.pairs))
+    line = "{request:12s}{in_flight:3d} in flight {cpu_us:7.1f} µs  {added:+.1%} ({low:+.1%} to {high:+.1%})"
+    sys.stdout.write((json.dumps(rows) if options.json else "\n".join(map(line.format_map, rows))) + "\n")
     return 0
 
 

@@ -14,21 +14,17 @@ import json
 import random
 import statistics
 import sys
-import tempfile
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
-from pathlib import Path
 from typing import Final
 
 from bench.load.event_loop import run
+from bench.micro.harness import TIMEOUT_S, VALUE_BYTES, preload, scratch_cluster
 from deploy import Cluster
 from replica.client import AsyncStore, connect_async
 
 TOUR: Final = ("raft", "pigpaxos", "bodega", "fpaxos", "mencius", "sdpaxos", "multipaxos")
-LOAD_BATCH: Final = 4096
-VALUE_BYTES: Final = 128
-TIMEOUT_S: Final = 120.0
 
 AROUND_S: Final = 1.0
 """Load continues for this long before and after each event."""
@@ -71,9 +67,6 @@ async def measure(
     """Return the pauses in seconds, by event."""
     pauses: dict[str, list[float]] = {}
     async with connect_async(",".join(cluster.endpoints), timeout_s=TIMEOUT_S) as store:
-        for first in range(0, keys, LOAD_BATCH):
-            numbers = range(first, min(first + LOAD_BATCH, keys))
-            await asyncio.gather(*(store.put(key_of(number), random.randbytes(VALUE_BYTES)) for number in numbers))
         meter = PauseMeter(store, keys)
         async with asyncio.TaskGroup() as group:
             writers = [group.create_task(meter.write()) for _ in range(in_flight)]
@@ -103,13 +96,9 @@ def main() -> None:
     options = parser.parse_args()
     if min(options.keys, options.in_flight, options.repetitions) < 1 or options.replicas < 3:
         parser.error("--keys, --in-flight and --repetitions must be positive, and --replicas at least 3")
-    with tempfile.TemporaryDirectory() as directory:
-        cluster = Cluster.create(Path(directory, "cluster"), replicas=options.replicas, base_port=0)
-        try:
-            cluster.up()
-            pauses = run(measure(cluster, options.keys, options.in_flight, options.repetitions, options.tour))
-        finally:
-            cluster.down()
+    with scratch_cluster(replicas=options.replicas) as cluster:
+        preload(cluster, map(key_of, range(options.keys)))
+        pauses = run(measure(cluster, options.keys, options.in_flight, options.repetitions, options.tour))
     if options.json:
         sys.stdout.write(json.dumps(pauses) + "\n")
         return

@@ -8,39 +8,18 @@ Ratios are of medians. ``--tokens`` adds a third condition: TLS with a prefix-sc
 from __future__ import annotations
 
 import argparse
-import asyncio
 import json
 import statistics
 import sys
 import tempfile
-import time
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from bench.load.pipeline import KEYS, WARM_UP_S
+from bench.micro.harness import put_load, scratch_cluster
 from deploy import Cluster
-from replica.client import connect_async
 
 PREFIX = "measured/"
-
-
-async def load(endpoints: str, options: dict[str, str], in_flight: int, seconds: float) -> dict[str, float]:
-    """Put for ``seconds``, and return puts per second and the median latency in ms."""
-    latencies: list[float] = []
-    async with connect_async(endpoints, timeout_s=30.0, **options) as store:  # type: ignore[arg-type]
-        begins = time.monotonic() + WARM_UP_S
-        ends = begins + seconds
-
-        async def one(number: int) -> None:
-            key = number
-            while (now := time.monotonic()) < ends:
-                key = (key + in_flight) % KEYS
-                await store.put(f"{PREFIX}{key}", b"x" * 128)
-                if now >= begins:
-                    latencies.append(time.monotonic() - now)
-
-        await asyncio.gather(*(one(number) for number in range(in_flight)))
-    return {"puts_per_s": len(latencies) / seconds, "median_ms": 1000 * statistics.median(latencies)}
 
 
 def token_of(directory: Path) -> tuple[Path, str]:
@@ -58,33 +37,25 @@ def token_of(directory: Path) -> tuple[Path, str]:
 def measure(arguments: argparse.Namespace) -> dict[str, Any]:
     """Measure all conditions, interleaved."""
     result: dict[str, list[dict[str, float]]] = {}
-    with tempfile.TemporaryDirectory() as directory:
+    with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
         file, token = token_of(Path(directory))
-        conditions: dict[str, tuple[Cluster, dict[str, str]]] = {}
-        try:
-            for name in ("plain", "tls", *(["tls and token"] if arguments.tokens else [])):
-                node = {"security": {"tokens": str(file)}} if "token" in name else {}
-                cluster = Cluster.create(
-                    Path(directory) / name, replicas=3, base_port=0, tls=name != "plain", node=node
-                )
-                options = {"token": token} if "token" in name else {}
-                if cluster.layout.tls:
-                    access = cluster.access
-                    options |= {
-                        "tls_authority": access.authority,
-                        "tls_certificate": access.certificate,
-                        "tls_key": access.key,
-                    }
-                conditions[name] = cluster, options
-                cluster.up(wait="token" not in name)
-            for _ in range(arguments.repetitions):
-                for name, (cluster, options) in conditions.items():
-                    endpoints = ",".join(cluster.endpoints)
-                    one = asyncio.run(load(endpoints, options, arguments.in_flight, arguments.seconds))
-                    result.setdefault(name, []).append(one)
-        finally:
-            for cluster, _ in conditions.values():
-                cluster.down(timeout_s=5.0)
+        conditions: dict[str, tuple[Cluster, dict[str, Any]]] = {}
+        for name in ("plain", "tls", *(["tls and token"] if arguments.tokens else [])):
+            node = {"security": {"tokens": str(file)}} if "token" in name else {}
+            cluster = stack.enter_context(scratch_cluster(tls=name != "plain", node=node, wait="token" not in name))
+            options = {"token": token} if "token" in name else {}
+            if cluster.layout.tls:
+                access = cluster.access
+                options |= {
+                    "tls_authority": access.authority,
+                    "tls_certificate": access.certificate,
+                    "tls_key": access.key,
+                }
+            conditions[name] = cluster, options
+        for _ in range(arguments.repetitions):
+            for name, (cluster, options) in conditions.items():
+                load = put_load(cluster, arguments.in_flight, arguments.seconds, prefix=PREFIX.encode(), **options)
+                result.setdefault(name, []).append({"puts_per_s": load["puts_per_s"], "median_ms": load["p50_ms"]})
     medians = {
         name: {each: statistics.median(run[each] for run in runs) for each in runs[0]} for name, runs in result.items()
     }

@@ -16,16 +16,13 @@ import json
 import statistics
 import subprocess
 import sys
-import tempfile
 import time
-from pathlib import Path
 from typing import Any, Final
 
 import msgspec
 
 from bench.load.event_loop import run
-from bench.load.pipeline import KEYS, measure_puts
-from deploy import Cluster
+from bench.micro.harness import put_load, scratch_cluster
 from replica.children import python_command
 from replica.client import connect_async
 from replica.client.port import PortOptions
@@ -35,15 +32,6 @@ from replica.wire.typed import WIRE_VERSION, ClientFrame, Hello, Watch
 
 PREFIX: Final = b"watched/"
 _batches: Final = msgspec.msgpack.Decoder(list[msgspec.Raw])
-
-
-async def load(endpoints: str, in_flight: int, seconds: float, value_bytes: int) -> dict[str, float]:
-    """Measure puts under the watched prefix."""
-    keys = [PREFIX + b"%06d" % index for index in range(KEYS)]
-    value = bytes(value_bytes)
-    async with connect_async(endpoints) as store:
-        await store.put(keys[0], value)
-        return await measure_puts(store.put, keys, value, in_flight, seconds)
 
 
 # ------------------------------------------------------------------------------------------------------ background load
@@ -170,30 +158,24 @@ def main() -> None:
 
 
 def _measure(options: argparse.Namespace) -> None:
-    with tempfile.TemporaryDirectory(dir=options.directory, prefix="micro-watch-") as directory:
-        cluster = Cluster.create(Path(directory) / "cluster", replicas=3, base_port=0, node={"sync_mode": "inline"})
-        cluster.up()
-        try:
-            endpoints = ",".join(cluster.endpoints)
-            shared = ("--endpoints", endpoints)
-            conditions: dict[str, tuple[str, ...]] = {
-                "nobody": (),
-                f"{options.watchers} watches, {options.streams} streams": (
-                    "--beside", "watch", *shared,
-                    "--watchers", str(options.watchers), "--streams", str(options.streams),
-                ),
-                f"{options.leases} leases of {options.ttl:g} s": (
-                    "--beside", "keep", *shared, "--leases", str(options.leases), "--ttl", str(options.ttl),
-                ),
-            }  # fmt: skip
-            result: dict[str, list[dict[str, float]]] = {name: [] for name in conditions}
-            for _ in range(options.repetitions):
-                for name, arguments in conditions.items():
-                    beside = BackgroundLoad(*arguments) if arguments else None
-                    measured = run(load(endpoints, options.in_flight, options.seconds, options.value_bytes))
-                    result[name].append(measured | (beside.end() if beside is not None else {}))
-        finally:
-            cluster.down()
+    with scratch_cluster(options.directory, node={"sync_mode": "inline"}) as cluster:
+        shared = ("--endpoints", ",".join(cluster.endpoints))
+        conditions: dict[str, tuple[str, ...]] = {
+            "nobody": (),
+            f"{options.watchers} watches, {options.streams} streams": (
+                "--beside", "watch", *shared,
+                "--watchers", str(options.watchers), "--streams", str(options.streams),
+            ),
+            f"{options.leases} leases of {options.ttl:g} s": (
+                "--beside", "keep", *shared, "--leases", str(options.leases), "--ttl", str(options.ttl),
+            ),
+        }  # fmt: skip
+        result: dict[str, list[dict[str, float]]] = {name: [] for name in conditions}
+        for _ in range(options.repetitions):
+            for name, arguments in conditions.items():
+                beside = BackgroundLoad(*arguments) if arguments else None
+                measured = put_load(cluster, options.in_flight, options.seconds, options.value_bytes, prefix=PREFIX)
+                result[name].append(measured | (beside.end() if beside is not None else {}))
     _report(result, as_json=options.json)
 
 
@@ -203,7 +185,8 @@ def _report(result: dict[str, list[dict[str, float]]], *, as_json: bool) -> None
         for name, results in result.items()
     }
     if as_json:
-        sys.stdout.write(json.dumps(medians, indent=2) + "\n")
+        with_runs = {name: {**medians[name], "runs": runs} for name, runs in result.items()}
+        sys.stdout.write(json.dumps(with_runs, indent=2) + "\n")
         return
     base = medians["nobody"]["puts_per_s"]
     sys.stdout.write(f"{'background load':28}  {'puts/s':>9}  {'ratio':>5}  {'p50 ms':>6}  {'p99 ms':>6}\n")

@@ -6,7 +6,8 @@
 - *replace*: the duration of ``synod member replace``;
 - *backup*: the duration of ``synod backup``;
 - *disk*: the largest data directory, including log and snapshots, relative to the size of all keys and values. It is
-  larger while a snapshot is being written.
+  larger while a snapshot is being written;
+- *memory*, if ``--only`` names it: the largest resident size of a replica, with mapped files.
 
 Values are random, and so incompressible. With ``--cluster DIR`` the cluster is kept, and later calls skip the loading.
 ``--keys 2000`` is enough for a smoke test.
@@ -15,7 +16,6 @@ Values are random, and so incompressible. With ``--cluster DIR`` the cluster is 
 from __future__ import annotations
 
 import argparse
-import asyncio
 import json
 import random
 import subprocess
@@ -25,13 +25,9 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from bench.load.event_loop import run
+from bench.micro.harness import preload, running_cluster
 from deploy import Cluster
 from replica.children import python_command
-from replica.client import connect_async
-
-IN_FLIGHT = 512
-"""Puts outstanding while the store is loaded."""
 
 POLL_S = 0.2
 
@@ -44,19 +40,6 @@ def keys(count: int, *, shuffled: bool) -> Iterator[bytes]:
     if shuffled:
         random.Random(count).shuffle(numbers)
     return (b"key-%010d" % number for number in numbers)
-
-
-async def load(endpoints: str, count: int, value_bytes: int, *, shuffled: bool) -> None:
-    """Put each key once."""
-    left = keys(count, shuffled=shuffled)
-    values = random.Random(value_bytes)
-    async with connect_async(endpoints) as store:
-
-        async def worker() -> None:
-            for key in left:
-                await store.put(key, values.randbytes(value_bytes))
-
-        await asyncio.gather(*(worker() for _ in range(IN_FLIGHT)))
 
 
 def disk_usage(directory: Path) -> dict[str, int]:
@@ -99,6 +82,13 @@ class LoadedCluster:
         )
         return sum(largest.values()) / self._data_bytes, parts
 
+    def memory(self) -> tuple[float, str]:
+        """Return the largest replica's resident size in MB."""
+        import psutil  # an extra
+
+        sizes = [psutil.Process(replica.process).memory_info().rss for replica in self._cluster.layout.replicas]
+        return max(sizes) / 1e6, "with mapped files"
+
     def restart(self) -> tuple[float, str]:
         """Seconds until a follower that was killed serves again."""
         leader = self._cluster.leader()
@@ -131,37 +121,31 @@ def main() -> None:
     parser.add_argument("--keys", type=int, default=1_000_000)
     parser.add_argument("--value-bytes", type=int, default=128)
     parser.add_argument("--shuffled", action="store_true", help="write the keys in random order")
-    parser.add_argument("--only", nargs="+", choices=PARTS, default=PARTS)
+    parser.add_argument("--only", nargs="+", choices=("memory", *PARTS), default=PARTS)
     parser.add_argument("--cluster", type=Path, help="keep the cluster here, or use the one that is here")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(dir=".", prefix="scale-") as scratch:
         directory = options.cluster or Path(scratch) / "cluster"
         loaded = Cluster.exists(directory)
-        cluster = Cluster.open(directory) if loaded else Cluster.create(directory, base_port=0)
         results: dict[str, float] = {}
-        try:
-            cluster.up()
+        with running_cluster(directory) as cluster:
             if not loaded:
-                endpoints = ",".join(cluster.endpoints)
-                results["load"] = timed(
-                    lambda: run(load(endpoints, options.keys, options.value_bytes, shuffled=options.shuffled))
-                )
+                order = keys(options.keys, shuffled=options.shuffled)
+                results["load"] = timed(lambda: preload(cluster, order, options.value_bytes))
                 _print_result(options, "load", results["load"], f"{options.keys / results['load']:,.0f} puts/s")
             one = next(keys(1, shuffled=False))
             measured = LoadedCluster(cluster, options.keys * (len(one) + options.value_bytes))
             for part in options.only:
                 results[part], remark = getattr(measured, part)()
                 _print_result(options, part, results[part], remark)
-        finally:
-            Cluster.open(directory).down()
         if options.json:
             sys.stdout.write(json.dumps(results) + "\n")
 
 
 def _print_result(options: argparse.Namespace, part: str, figure: float, remark: str) -> None:
     if not options.json:
-        unit = "times the data" if part == "disk" else "s"
+        unit = {"disk": "times the data", "memory": "MB"}.get(part, "s")
         sys.stdout.write(f"{part:8} {figure:6.2f} {unit}  ({remark})\n")
         sys.stdout.flush()
 

@@ -12,22 +12,11 @@ import argparse
 import os
 import statistics
 import sys
-import tempfile
 from pathlib import Path
 
-from bench.load.event_loop import run
-from bench.load.pipeline import KEYS, WARM_UP_S, measure, measure_puts
+from bench.load.pipeline import WARM_UP_S, measure
+from bench.micro.harness import put_load, scratch_cluster
 from deploy import Cluster
-from replica.client import connect_async
-
-
-async def load(endpoints: str, in_flight: int, seconds: float, value_bytes: int) -> dict[str, float]:
-    """Measure puts against a cluster."""
-    keys = [b"key-%06d" % index for index in range(KEYS)]
-    value = os.urandom(value_bytes)
-    async with connect_async(endpoints) as store:
-        await store.put(keys[0], value)  # open the session before measuring
-        return await measure_puts(store.put, keys, value, in_flight, seconds)
 
 
 class CpuMeter:
@@ -96,45 +85,35 @@ def main() -> None:
     emit = sys.stdout.write
     emit("in flight  synod puts/s  p50 ms  p99 ms   bare puts/s  p50 ms  p99 ms   synod/bare\n")
     replicas = 1 if options.protocol == "null" else 3
-    with tempfile.TemporaryDirectory(dir=options.directory, prefix="throughput-") as directory:
-        cluster = Cluster.create(
-            Path(directory) / "cluster",
-            replicas=replicas,
-            base_port=0,
-            protocol=options.protocol,
-            node={"sync_mode": options.sync_mode},
-        )
-        try:
-            cluster.up()
-            endpoints = ",".join(cluster.endpoints)
-            for in_flight in options.in_flight:
-                ours, bare, costs = [], [], []
-                for _ in range(options.repetitions):
-                    meter = CpuMeter(cluster) if options.cpu else None
-                    ours.append(run(load(endpoints, in_flight, options.seconds, options.value_bytes)))
-                    if meter is not None:
-                        # Assume that the warm-up ran at the same rate.
-                        costs.append(meter.line(ours[-1]["puts_per_s"] * (options.seconds + WARM_UP_S)))
-                    if not options.no_pipeline:
-                        bare.append(
-                            measure(in_flight, options.seconds, value_bytes=options.value_bytes, directory=directory)
-                        )
-                row = [f"{in_flight:9d}"]
-                medians = []
-                for results in (ours, bare):
-                    if results:
-                        puts, p50, p99 = (
-                            statistics.median(result[name] for result in results)
-                            for name in ("puts_per_s", "p50_ms", "p99_ms")
-                        )
-                        medians.append(puts)
-                        row.append(f"{puts:12,.0f}  {p50:6.2f}  {p99:6.2f}")
-                if len(medians) == 2:
-                    row.append(f"{medians[0] / medians[1]:10.2f}")
-                emit("\n".join(["  ".join(row), *costs]) + "\n")
-                sys.stdout.flush()
-        finally:
-            cluster.down()
+    node = {"sync_mode": options.sync_mode}
+    with scratch_cluster(options.directory, replicas=replicas, protocol=options.protocol, node=node) as cluster:
+        directory = str(cluster.folder.parent)
+        for in_flight in options.in_flight:
+            ours, bare, costs = [], [], []
+            for _ in range(options.repetitions):
+                meter = CpuMeter(cluster) if options.cpu else None
+                ours.append(put_load(cluster, in_flight, options.seconds, options.value_bytes))
+                if meter is not None:
+                    # Assume that the warm-up ran at the same rate.
+                    costs.append(meter.line(ours[-1]["puts_per_s"] * (options.seconds + WARM_UP_S)))
+                if not options.no_pipeline:
+                    bare.append(
+                        measure(in_flight, options.seconds, value_bytes=options.value_bytes, directory=directory)
+                    )
+            row = [f"{in_flight:9d}"]
+            medians = []
+            for results in (ours, bare):
+                if results:
+                    puts, p50, p99 = (
+                        statistics.median(result[name] for result in results)
+                        for name in ("puts_per_s", "p50_ms", "p99_ms")
+                    )
+                    medians.append(puts)
+                    row.append(f"{puts:12,.0f}  {p50:6.2f}  {p99:6.2f}")
+            if len(medians) == 2:
+                row.append(f"{medians[0] / medians[1]:10.2f}")
+            emit("\n".join(["  ".join(row), *costs]) + "\n")
+            sys.stdout.flush()
 
 
 if __name__ == "__main__":

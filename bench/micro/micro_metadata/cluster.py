@@ -3,22 +3,16 @@
 from __future__ import annotations
 
 import argparse
-import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from deploy import Cluster
+from bench.micro.harness import scratch_cluster
 
 
 @contextmanager
 def temporary_cluster(options: argparse.Namespace, node: dict[str, Any] | None = None) -> Iterator[tuple[str, Path]]:
     """Start a cluster in a temporary directory, and yield its endpoints and that directory."""
-    with tempfile.TemporaryDirectory(prefix="synod-metadata-", dir=options.directory) as directory:
-        cluster = Cluster.create(Path(directory) / "cluster", replicas=options.replicas, base_port=0, node=node)
-        try:
-            cluster.up()
-            yield ",".join(cluster.endpoints), Path(directory)
-        finally:
-            cluster.down(timeout_s=5.0)
+    with scratch_cluster(options.directory, replicas=options.replicas, node=node) as cluster:
+        yield ",".join(cluster.endpoints), cluster.folder.parent

@@ -17,11 +17,11 @@ from typing import Any, Final
 
 import msgspec
 
+from bench.micro.harness import running_cluster
 from bench.micro.micro_metadata.databases import PostgreSQLUnavailable, open_database, postgresql, servers, sql_worker
 from bench.micro.micro_metadata.workload import RoundCounts, audit, prepare, synod_worker
 from bench.results import ratio
 from bench.runs.process_usage import Meter
-from deploy import Cluster
 from replica.children import safe_path
 
 START_S: Final = 0.3
@@ -138,9 +138,7 @@ def _start_side(name: str, directory: Path, options: argparse.Namespace, stack: 
     target: Any = sql_worker
     arguments: tuple[str, ...]
     if name == "synod":
-        cluster = Cluster.create(directory / "cluster", replicas=options.replicas, base_port=0)
-        stack.callback(cluster.down, timeout_s=5.0)
-        cluster.up()
+        cluster = stack.enter_context(running_cluster(directory / "cluster", replicas=options.replicas))
         url = ",".join(cluster.endpoints)
         asyncio.run(prepare(url))
         target, arguments = synod_worker, (url,)

@@ -235,10 +235,7 @@ def postgresql(directory: Path, connections: int) -> Iterator[str]:
         import psycopg  # noqa: F401 - an extra
     except ImportError:
         raise PostgreSQLUnavailable(f"psycopg is not installed: {install_command('postgresql')}") from None
-    on_path = shutil.which("initdb")
-    places = [Path(on_path).parent] if on_path else sorted(Path("/usr/lib/postgresql").glob("*/bin"), reverse=True)
-    if not places:
-        raise PostgreSQLUnavailable("there is no initdb, neither on the path nor under /usr/lib/postgresql")
+    programs = postgresql_programs()
     user = "postgres" if os.geteuid() == 0 else pwd.getpwuid(os.geteuid()).pw_name
     prefix: list[str] = []
     directory.mkdir()
@@ -261,7 +258,7 @@ def postgresql(directory: Path, connections: int) -> Iterator[str]:
 
     def run(program: str, *arguments: str) -> None:
         done = subprocess.run(
-            [*prefix, str(places[0] / program), *arguments],
+            [*prefix, str(programs / program), *arguments],
             cwd=directory, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False,
         )  # fmt: skip
         if done.returncode:
@@ -275,3 +272,12 @@ def postgresql(directory: Path, connections: int) -> Iterator[str]:
         yield f"host={directory} user={user} dbname=postgres"
     finally:
         run("pg_ctl", "-D", str(data), "-m", "immediate", "-w", "stop")
+
+
+def postgresql_programs() -> Path:
+    """Return the directory of PostgreSQL's server programs. Raises `PostgreSQLUnavailable`."""
+    if on_path := shutil.which("initdb"):
+        return Path(on_path).parent
+    if installed := sorted(Path("/usr/lib/postgresql").glob("*/bin")):
+        return installed[-1]
+    raise PostgreSQLUnavailable("there is no initdb, neither on the path nor under /usr/lib/postgresql")

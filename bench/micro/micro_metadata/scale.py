@@ -17,7 +17,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from pathlib import Path
 from typing import Any, Final
 
-from deploy import Cluster
+from bench.micro.harness import running_cluster
 from replica.client import connect_async
 from replica.metadata import AsyncMetadata
 from replica.metadata.check import check
@@ -42,12 +42,8 @@ def add_options(parser: argparse.ArgumentParser) -> None:
 def measure(options: argparse.Namespace) -> tuple[dict[str, Any], str, bool]:
     """Return the results, their table, and True if the consistency checker found no fault."""
     with tempfile.TemporaryDirectory(prefix="synod-metadata-", dir=options.directory) as directory:
-        cluster = Cluster.create(Path(directory) / "cluster", replicas=options.replicas, base_port=0)
-        try:
-            cluster.up()
+        with running_cluster(Path(directory) / "cluster", replicas=options.replicas) as cluster:
             results = asyncio.run(at_scale(",".join(cluster.endpoints), options.artifacts, options.edges))
-        finally:
-            cluster.down(timeout_s=5.0)
         stored = sum(each.stat().st_blocks * 512 for each in Path(directory).rglob("*") if each.is_file())
         results["disk_mb"] = stored / options.replicas / 1e6
     return results, table(results), not results["faults"]

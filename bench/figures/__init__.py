@@ -1,0 +1,5 @@
+"""``make figures``: measures and rewrites the tables and plots of the manual, in a checkout.
+
+`plan` lists the measurements, each a public benchmark command. `runner` runs them under the `conditions`, and keeps
+their `saved` results. `pages` then fills the marked regions of the manual from those results alone.
+"""

@@ -1,0 +1,103 @@
+"""The command behind ``make figures``: ``python -m bench.figures``."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+import click
+
+from bench.figures import pages
+from bench.figures.conditions import FiguresError
+from bench.figures.plan import PLAN
+from bench.figures.runner import Runner
+from bench.figures.saved import read_saved
+from bench.figures.study_tables import study_regions
+from bench.results import ResultsError
+
+ROOT: Final = Path(__file__).resolve().parents[2]
+
+_into = click.option(
+    "--into",
+    type=click.Path(file_okay=False, path_type=Path),
+    default=ROOT / "results/figures",
+    help="Directory of the saved results.  [default: results/figures]",
+)
+_trial = click.option("--trial", is_flag=True, help="Tiny sizes on any machine. Results and pages go to INTO-trial.")
+
+
+@click.group()
+def figures() -> None:
+    """Measure and rewrite the tables and plots of the manual."""
+
+
+@figures.command("list")
+def list_command() -> None:
+    """List the measurements, with their durations on two cores."""
+    for measurement in PLAN:
+        click.echo(f"{measurement.name:14}{measurement.estimate_s:4} s  {measurement.command}")
+    click.echo(f"about {sum(measurement.estimate_s for measurement in PLAN) / 60:.0f} minutes in all")
+
+
+@figures.command()
+@click.argument("names", nargs=-1, metavar="[NAME]...", type=click.Choice([measurement.name for measurement in PLAN]))
+@click.option("--mlflow", default="", metavar="PYTHON", help="An environment of this Python with MLflow and psycopg2.")
+@click.option("--resume", is_flag=True, help="Skip the measurements that have a successful result.")
+@_into
+@_trial
+def run(names: tuple[str, ...], mlflow: str, resume: bool, into: Path, trial: bool) -> None:
+    """Take all measurements, or the named ones, and render the pages."""
+    directory = _directory(into, trial=trial)
+    done = {name for name, saved in read_saved(directory).items() if resume and not saved.record.error}
+    wanted = {*(names or (measurement.name for measurement in PLAN))} - done
+    os.environ["PATH"] = f"{ROOT / '.peers/bin'}{os.pathsep}{os.environ['PATH']}"
+    for number in (signal.SIGINT, signal.SIGTERM):  # a background job would pass an ignored SIGINT on to its children
+        signal.signal(number, signal.default_int_handler)
+    runner = Runner(
+        root=ROOT,
+        directory=directory,
+        generated=(*pages.PAGES, *pages.PICTURES),
+        mlflow=mlflow and str(Path(mlflow).absolute()),
+        trial=trial,
+    )
+    failed = runner.run([measurement for measurement in PLAN if measurement.name in wanted])
+    _render(directory, trial=trial, failed=failed)
+
+
+@figures.command()
+@click.option("--mixed", is_flag=True, help="Accept results of several commits or machines, and say so on the page.")
+@_into
+@_trial
+def render(mixed: bool, into: Path, trial: bool) -> None:
+    """Rewrite the marked regions and the pictures from saved results."""
+    _render(_directory(into, trial=trial), trial=trial, mixed=mixed)
+
+
+@figures.command()
+@click.argument("directory", type=click.Path(exists=True, file_okay=False, path_type=Path))
+def study(directory: Path) -> None:
+    """Rewrite the study's page from the results of `synod bench study`."""
+    pages.write_regions(study_regions(directory), ROOT, ROOT)
+
+
+def _directory(into: Path, *, trial: bool) -> Path:
+    return Path(f"{into.resolve()}-trial") if trial else into.resolve()
+
+
+def _render(directory: Path, *, trial: bool, mixed: bool = False, failed: Sequence[str] = ()) -> None:
+    target = directory / "preview" if trial else ROOT
+    problems = pages.render(read_saved(directory), ROOT, target, mixed=mixed or trial)
+    click.echo(f"wrote the pages under {target}")
+    if problems or failed:
+        raise FiguresError("; ".join([*(f"{name} failed" for name in failed), *problems]))
+
+
+if __name__ == "__main__":
+    try:
+        figures()
+    except (FiguresError, ResultsError) as error:
+        sys.exit(f"Error: {error}")

@@ -1,0 +1,157 @@
+"""Tables from the output of the microbenchmarks.
+
+A metadata benchmark fails if its check does, and failed measurements are not tabulated. So their verdicts are fixed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from statistics import median
+from typing import Final
+
+from bench.figures.markdown import numbers, table
+from bench.figures.saved import Saved
+from bench.report.formatting import ratio_text
+from bench.results import ratio
+
+_SAME_RUNS: Final = "\n\nVerdict: both systems returned the same runs, in the same order."
+_NOTHING_LOST: Final = "\n\nVerdict: no acknowledged write was lost, and the consistency checker found no fault."
+_TIMES: Final = ("median_ms", "first_ms", "server_cpu_ms", "client_cpu_ms")
+_TIMES_HEADER: Final = ("first time, ms", "server CPU ms", "client CPU ms")
+
+
+def speedups(saved: Saved) -> dict[str, float]:
+    """Return MLflow's median time over Synod's, by call."""
+    cases = saved.output["cases"]
+    return {case: sides["MLflow"]["median_ms"] / sides["Synod"]["median_ms"] for case, sides in cases.items()}
+
+
+def _calls(saved: Saved, cases: Sequence[str]) -> str:
+    rows = []
+    for case in cases:
+        sides = saved.output["cases"][case]
+        times = [numbers(sides["Synod"][name], sides["MLflow"][name]) for name in _TIMES]
+        rows.append((case, f"{speedups(saved)[case]:.1f}×", *times))
+    return table(("call", "speed-up", "Synod, MLflow: median ms", *_TIMES_HEADER), rows)
+
+
+def mlflow(saved: Saved) -> str:
+    """Tabulate MLflow's client on both servers."""
+    return _calls(saved, list(saved.output["cases"])) + _SAME_RUNS
+
+
+def searches(saved: Saved) -> str:
+    """Tabulate only the searches of MLflow's client."""
+    return _calls(saved, [case for case in saved.output["cases"] if not case.startswith("log_")]) + _SAME_RUNS
+
+
+def traces(saved: Saved) -> str:
+    """Tabulate logging and searching traces on both servers."""
+    return _calls(saved, list(saved.output["cases"])) + "\n\nVerdict: both systems returned the same traces."
+
+
+def run_table(saved: Saved) -> str:
+    """Tabulate the ways to get all runs as a frame."""
+    sides = saved.output["sides"]
+    own_ms = sides["synod.runs"]["median_ms"]
+    rows = [(side, f"{times['median_ms'] / own_ms:.1f}×", *map(times.get, _TIMES)) for side, times in sides.items()]
+    return table(("client", "relative time", "median ms", *_TIMES_HEADER), rows) + _SAME_RUNS
+
+
+def sql(saved: Saved) -> str:
+    """Tabulate the metadata store beside SQL tables."""
+    sides, rows = saved.output["sides"], []
+    for name in ("Synod", "SQLite", "PostgreSQL"):
+        side = sides[name.lower()]
+        paired = None if name == "Synod" else ratio(list(zip(sides["synod"]["per_s"], side["per_s"], strict=True)))
+        rows.append((name, median(side["per_s"]), ratio_text(paired), side["server_cpu_ms"], side["caller_cpu_ms"]))
+    return (
+        table(("store", "operations/s", "Synod's ratio to it", "server CPU ms", "caller CPU ms"), rows) + _NOTHING_LOST
+    )
+
+
+def keys(saved: Saved) -> str:
+    """Tabulate the operations on a large store."""
+    labels = {
+        "load": "loading, s",
+        "restart": "a follower serves again after `kill -9`, s",
+        "replace": "`synod member replace`, s",
+        "backup": "`synod backup`, s",
+        "disk": "largest data directory, relative to keys and values",
+        "memory": "largest replica's resident memory after loading, with mapped files, MB",
+    }
+    return table(("quantity", "measured"), [(label, saved.output[name]) for name, label in labels.items()])
+
+
+def lineage(saved: Saved) -> str:
+    """Tabulate the queries of a large metadata store."""
+    output = saved.output
+    rows = [(query, row["p50_ms"], row["max_ms"], row["objects"]) for query, row in output["asked"].items()]
+    notes = (
+        "\n\nLoading took {load_s:.0f} s and {disk_mb:.0f} MB of each replica's disk. The client peaked at "
+        "{asked_peak_mb:.0f} MB. The checker of `synod md check` took {check_s:.0f} s and {check_peak_mb:.0f} MB, and "
+        "found no fault."
+    )
+    return table(("query", "p50 ms", "max ms", "objects returned"), rows) + notes.format_map(output)
+
+
+def point_rate(saved: Saved) -> str:
+    """Tabulate how fast points are written and read."""
+    labels = {"as_a_training": "a training loop", "in_batches": "batches"}
+    rows = [(label, saved.output[name]["per_s"], saved.output[name]["read_per_s"]) for name, label in labels.items()]
+    return table(("points/s", "written", "read back"), rows) + _NOTHING_LOST
+
+
+def point_size(saved: Saved) -> str:
+    """Tabulate the space of a point."""
+    rows = [(call, cost["bytes"], cost["compacted_bytes"]) for call, cost in saved.output.items()]
+    return table(("bytes per point", "as logged", "after compaction and `defrag`"), rows) + _NOTHING_LOST
+
+
+def long_curves(saved: Saved) -> str:
+    """Tabulate the records that pages read."""
+    output = saved.output
+    rows = [(page, output["tenth"][page], records) for page, records in output["whole"].items()]
+    note = f"\n\nA process that reads one curve into a frame peaks at {output['frame_peak_mb']:.0f} MB."
+    return table(("records read", "with a tenth of the points", "with all"), rows) + note
+
+
+def switch(saved: Saved) -> str:
+    """Tabulate the pauses of protocol switches. That of an election is in the table of faults."""
+    rows = [
+        (event, 1e3 * min(pauses), 1e3 * max(pauses))
+        for event, pauses in saved.output.items()
+        if event != "leader killed"
+    ]
+    return table(("event", "shortest pause, ms", "longest"), rows)
+
+
+def _paired(runs: Sequence[Mapping[str, float]], baseline: Sequence[Mapping[str, float]], *names: str) -> list[str]:
+    pairs = list(zip(runs, baseline, strict=True))
+    return [ratio_text(ratio([(run[name], base[name]) for run, base in pairs])) for name in names]
+
+
+def tls(saved: Saved) -> str:
+    """Tabulate the overhead of TLS."""
+    runs, labels = saved.output["runs"], {"tls": "mutual TLS", "tls and token": "mutual TLS and a token"}
+    rows = [(label, *_paired(runs[name], runs["plain"], "puts_per_s", "median_ms")) for name, label in labels.items()]
+    return table(("relative to plain text", "throughput", "median latency"), rows)
+
+
+def authorization(saved: Saved) -> str:
+    """Tabulate the overhead of authorization."""
+    rows = [
+        (row["request"], row["in_flight"], f"{1 + row['added']:.2f}× ({1 + row['low']:.2f}–{1 + row['high']:.2f})")
+        for row in saved.output
+    ]
+    return table(("request", "in flight", "CPU time relative to no authentication"), rows)
+
+
+def watches(saved: Saved) -> str:
+    """Tabulate the overhead of watches and leases."""
+    (_, baseline), *loads = saved.output.items()
+    rows = [
+        (name, *_paired(load["runs"], baseline["runs"], "puts_per_s", "p50_ms"), load.get("told", load.get("renewals")))
+        for name, load in loads
+    ]
+    return table(("relative to no background load", "throughput", "median latency", "events or renewals/s"), rows)

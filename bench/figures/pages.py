@@ -1,0 +1,159 @@
+"""Fills the marked regions of the manual and the README, and draws their pictures, from saved results."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Final, TypeVar
+
+from bench.figures import micro_tables, plots, suite_tables
+from bench.figures.conditions import FiguresError
+from bench.figures.markdown import fill_regions, numbers, table
+from bench.figures.saved import Saved
+
+PAGES: Final = ("README.md", "docs/reference/performance.md", "docs/reference/study.md")
+PICTURES: Final = {
+    "docs/images/headline.png": (plots.headline, "mlflow"),
+    "docs/images/failover.png": (plots.failover, "faults"),
+}
+NOT_MEASURED: Final = "Not measured."
+
+TABLES: Final[dict[str, Callable[..., str]]] = {
+    "etcd": suite_tables.like_for_like,
+    "own-client": suite_tables.own_client,
+    "leaderless": suite_tables.leaderless,
+    "mlflow": micro_tables.mlflow,
+    "run-table": micro_tables.run_table,
+    "traces": micro_tables.traces,
+    "sql": micro_tables.sql,
+    "regions": suite_tables.regions,
+    "advice": suite_tables.advice,
+    "conflicts": suite_tables.conflicts,
+    "migration": suite_tables.migration,
+    "keys": micro_tables.keys,
+    "lineage": micro_tables.lineage,
+    "many-runs": micro_tables.searches,
+    "point-rate": micro_tables.point_rate,
+    "point-size": micro_tables.point_size,
+    "long-curves": micro_tables.long_curves,
+    "faults": suite_tables.faults,
+    "switch": micro_tables.switch,
+    "tls": micro_tables.tls,
+    "authorization": micro_tables.authorization,
+    "watches": micro_tables.watches,
+}
+"""The regions that hold a table, followed by its commands."""
+
+SOURCES: Final = {
+    "regions": ("calibration", "regions"),
+    "advice": ("team-wan3", "serving-wan3", "team-offices"),
+    "headline": ("mlflow",),
+    "failover": ("faults",),
+    "summary": ("etcd", "own-client", "faults", "keys"),
+}
+"""The measurements that a region shows, unless it is only the one of the same name."""
+
+_Content = TypeVar("_Content")
+
+
+def render(saved: Mapping[str, Saved], root: Path, target: Path, *, mixed: bool = False) -> list[str]:
+    """Write the pages of the checkout ``root`` under ``target``, and return what could not be rendered.
+
+    A region without a usable measurement says so: it never keeps the figures of an earlier run.
+    """
+    if not saved:
+        raise FiguresError("there are no saved results; run `make figures`, or name their directory with --into")
+    if target == root and any(result.record.trial for result in saved.values()):
+        raise FiguresError("these are results of a trial, which stay out of the manual; pass --trial")
+    regions, problems = {"provenance": _provenance(saved, mixed=mixed)}, []
+
+    def attempt(name: str, build: Callable[..., _Content]) -> _Content | None:
+        sources = SOURCES.get(name, (name,))
+        if missing := [source for source in sources if source not in saved or not saved[source].usable]:
+            problems.extend(f"{source} has no result" for source in missing)
+            return None
+        try:
+            return build(*(saved[source] for source in sources))
+        except (LookupError, ValueError, ArithmeticError, OSError) as error:
+            problems.append(f"{name} has an incomplete result: {error!r}")
+            return None
+
+    for name, build in (TABLES | {"headline": _headline, "failover": _failover, "summary": _summary}).items():
+        text = attempt(name, build)
+        if text and name in TABLES:
+            commands = "\n".join(saved[source].record.command for source in SOURCES.get(name, (name,)))
+            text += f"\n\n```sh\n{commands}\n```"
+        regions[name] = text or NOT_MEASURED
+    for path, (draw, source) in PICTURES.items():
+        if picture := attempt(source, draw):
+            _write(target / path, picture)
+    write_regions(regions, root, target)
+    return list(dict.fromkeys(problems))
+
+
+def write_regions(regions: Mapping[str, str], root: Path, target: Path) -> None:
+    """Write the pages of ``root`` under ``target``, with these regions replaced."""
+    for page in PAGES:
+        _write(target / page, fill_regions((root / page).read_text(encoding="utf-8"), regions).encode())
+
+
+def _write(path: Path, content: bytes) -> None:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_bytes(content)
+
+
+def _provenance(saved: Mapping[str, Saved], *, mixed: bool) -> str:
+    origins: dict[str, list[str]] = {}
+    for name, result in saved.items():
+        origins.setdefault(f"commit `{result.record.commit}` with {result.record.platform}", []).append(name)
+    main, *others = sorted(origins, key=lambda origin: -len(origins[origin]))
+    exceptions = [f"{', '.join(origins[origin])} at {origin}" for origin in others]
+    if exceptions and not mixed:
+        raise FiguresError(
+            f"most results were measured at {main}, but {'; '.join(exceptions)}. No page was changed. "
+            "Measure them again, or render with --mixed, which says so on the page"
+        )
+    records = [result.record for result in saved.values()]
+    versions = sorted({" ".join(pair) for record in records for pair in record.versions.items()}, key=str.lower)
+    failures = [f"{name} ({result.record.error})" for name, result in saved.items() if result.record.error]
+    sentences = [f"Measured on {min(record.started for record in records)[:10]} at {main}."]
+    for title, items in (("Other programs", versions), ("Exceptions", exceptions), ("Ended with errors", failures)):
+        if items:
+            sentences.append(f"{title}: {', '.join(items)}.")
+    return "\n".join(sentences)
+
+
+def _headline(saved: Saved) -> str:
+    speedups = micro_tables.speedups(saved).values()
+    first_ms = [
+        max(sides[side]["first_ms"] for sides in saved.output["cases"].values()) for side in ("Synod", "MLflow")
+    ]
+    return (
+        "![The time of each call of MLflow's client, on Synod and on MLflow's server](docs/images/headline.png)\n\n"
+        f"With one client on one machine, these calls are {min(speedups):.1f} to {max(speedups):.1f} times as fast on "
+        f"Synod once its cache is warm.\nThe slowest first call took {first_ms[0] / 1000:.1f} s, and "
+        f"{first_ms[1] / 1000:.1f} s on MLflow's server "
+        "([method and limits](docs/reference/performance.md#beside-mlflow))."
+    )
+
+
+def _failover(_: Saved) -> str:
+    return "![Throughput while the leader is killed and restarted](../images/failover.png)"
+
+
+def _summary(etcd: Saved, own_client: Saved, faults: Saved, keys: Saved) -> str:
+    if failed := [saved.record.command for saved in (etcd, own_client, faults) if saved.record.error]:
+        raise ValueError(f"the summary has no verdicts, and runs failed in {failed[0]}")
+    views = {view.name: view for saved in (etcd, own_client, faults) for view in saved.experiments}
+    rows = []
+    for client, experiment, target in (
+        ("etcd's client", "put", "gateway"),
+        ("Synod's batching client", "own-client", "synod"),
+    ):
+        for in_flight in (1, 512):
+            points = suite_tables.points_at(views[experiment], in_flight)
+            label = f"puts/s relative to etcd: {client}, {in_flight} in flight"
+            rows.append((label, suite_tables.throughput_ratio(points[target], points["etcd"])))
+    rows.append(("pause when the leader is killed", f"{numbers(views['kill-leader'].runs[0].faults[0].pause_ms)} ms"))
+    rows.append(("backup of a million keys", f"{keys.output['backup']:.1f} s"))
+    return table(("three replicas on one machine", "measured (95 % interval)"), rows)

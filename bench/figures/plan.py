@@ -1,0 +1,99 @@
+"""The measurements of the performance page, the most important first."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+
+class Measurement(NamedTuple):
+    """A benchmark command. ``DIR`` stands for its results directory, and ``PYTHON`` for MLflow's interpreter."""
+
+    name: str
+    estimate_s: int
+    """The duration on two idle cores."""
+    command: str
+    trial: str
+    """Options that override the command's sizes in a trial."""
+    needs: tuple[str, ...] = ()
+    """The other programs that it runs."""
+
+
+_MICRO: Final = "python -m bench.micro."
+_METADATA: Final = f"{_MICRO}micro_metadata"
+_OWN_SUITE: Final = "bench/figures/suite.toml"
+_ONCE: Final = "--repetitions 1 --seconds 0.5"
+_SHORT: Final = "--repetitions 1 --scale 0.3"
+
+
+def _suite(suite: str, *experiments: str) -> str:
+    only = " ".join(f"--only {name}" for name in experiments)
+    return f"synod bench suite {suite} {only} --no-ceilings --no-report --into DIR"
+
+
+def _mlflow(name: str, estimate_s: int, arguments: str, trial: str = "--runs 50") -> Measurement:
+    command = f"{_METADATA} {arguments} --mlflow PYTHON --json"
+    return Measurement(name, estimate_s, command, f"{trial} --repetitions 1", ("MLflow", "PostgreSQL"))
+
+
+def _advice(workload: str, topology: str, *protocols: str) -> Measurement:
+    command = (
+        f"synod advise --for metadata --workload {workload} --topology {topology} --protocol {','.join(protocols)} "
+        f"--measure --top {len(protocols)} --seconds 8 --repetitions 1 --survive-regions 0 --driver process "
+        "--into DIR --json"
+    )
+    return Measurement(f"{workload}-{topology}", 20 * len(protocols), command, "--top 1 --seconds 3")
+
+
+PLAN: Final = (
+    _mlflow("mlflow", 80, "mlflow --runs 10000 --repetitions 7"),
+    Measurement(
+        "etcd", 230, _suite("gateway", "page", "count", "get", "cas", "put") + " --seconds 1.5", _ONCE, ("etcd", "Go")
+    ),
+    Measurement("own-client", 130, _suite(_OWN_SUITE, "own-client"), _SHORT, ("etcd",)),
+    Measurement(
+        "faults",
+        130,
+        _suite("availability", "kill-leader", "kill-follower", "pause-leader", "hung-disk", "slow-disk", "members"),
+        "--scale 0.5",
+    ),
+    Measurement(
+        "keys", 60, f"{_MICRO}scale --keys 1000000 --only memory restart replace backup disk --json", "--keys 2000"
+    ),
+    Measurement(
+        "calibration", 60, "synod model calibrate --passes 2 --out DIR/calibration.json", "--passes 1 --seconds 0.1"
+    ),
+    Measurement("regions", 130, _suite("wan", "wan5") + " --repetitions 1 --seconds 8", "--scale 0.3 --seconds 2"),
+    _advice("team", "wan3", "multipaxos", "bodega", "mencius", "craq"),
+    _advice("serving", "wan3", "multipaxos", "bodega"),
+    _advice("team", "offices", "multipaxos", "bodega"),
+    _mlflow("run-table", 110, "runs --runs 10000 --repetitions 3"),
+    _mlflow("traces", 90, "traces --traces 2000 --repetitions 5", "--traces 100"),
+    Measurement("tls", 50, f"{_MICRO}micro_tls --tokens --seconds 1.5 --repetitions 6 --json", _ONCE),
+    Measurement("authorization", 20, f"{_MICRO}micro_auth --json", "--pairs 8"),
+    Measurement(
+        "watches", 60, f"{_MICRO}micro_watch --seconds 2 --repetitions 4 --json", f"{_ONCE} --watchers 20 --leases 100"
+    ),
+    Measurement(
+        "switch",
+        90,
+        f"{_MICRO}micro_switch --keys 1000000 --repetitions 2 --tour raft sdpaxos multipaxos --json",
+        "--keys 500 --repetitions 1",
+    ),
+    Measurement("leaderless", 80, _suite(_OWN_SUITE, "leaderless"), _SHORT),
+    Measurement(
+        "sql",
+        50,
+        f"{_METADATA} compare --processes 2 --tasks 16 --repetitions 4 --seconds 2 --json",
+        _ONCE,
+        ("PostgreSQL",),
+    ),
+    Measurement("point-rate", 25, f"{_METADATA} append --seconds 3 --json", "--seconds 0.2"),
+    Measurement("point-size", 80, f"{_METADATA} slow --replicas 1 --calls native log-batch --json", "--steps 20"),
+    Measurement("long-curves", 35, f"{_METADATA} many --replicas 1 --points 4000000 --json", "--points 4000"),
+    Measurement(
+        "lineage", 90, f"{_METADATA} scale --artifacts 50000 --edges 500000 --json", "--artifacts 300 --edges 900"
+    ),
+    Measurement("conflicts", 90, _suite(_OWN_SUITE, "conflicts"), _SHORT),
+    Measurement("migration", 75, _suite(_OWN_SUITE, "migration"), "--seconds 30"),
+    _mlflow("many-runs", 150, "mlflow --runs 50000 --repetitions 3"),
+)

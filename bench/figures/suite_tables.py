@@ -1,0 +1,147 @@
+"""Tables from the results of ``synod bench`` and ``synod advise``."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from statistics import median
+from typing import Final
+
+from bench.figures.markdown import numbers, table, verdict
+from bench.figures.saved import Saved
+from bench.model.calibration_files import CALIBRATION, load, reliability_warnings
+from bench.report.convergence import convergence_rows
+from bench.report.formatting import mean_text, ratio_text, share_text
+from bench.report.predictions import Model
+from bench.report.views import ExperimentView, PointView, paired_ratio
+from bench.results import Scalar
+
+_SHAPERS: Final = {"transport": "in the transports of replicas and clients, not by netem", "netem": "by netem"}
+
+
+def points_at(view: ExperimentView, value: Scalar) -> dict[str, PointView]:
+    """Return the points at one load, by the kind of target."""
+    return {point.deployment.target: point for point in view.points if point.value == value}
+
+
+def throughput_ratio(point: PointView, baseline: PointView) -> str:
+    """Format the ratio of two throughputs, paired by repetition."""
+    return ratio_text(paired_ratio(point, baseline, lambda run: run.summary.throughput))
+
+
+def like_for_like(saved: Saved) -> str:
+    """Tabulate etcd's client on both systems."""
+    rows = []
+    for view in saved.experiments:
+        for callers in view.values:
+            points = points_at(view, callers)
+            both = points["gateway"], points["etcd"]
+            rates = ", ".join(mean_text(point.throughput) for point in both)
+            cpu = numbers(*(point.cpu_us(generator=False) for point in both))
+            memory = numbers(*(point.memory_mb for point in both))
+            rows.append((view.title, callers, rates, throughput_ratio(*both), cpu, memory, verdict(*both)))
+    return table(("request", "callers", "Synod, etcd: requests/s", "ratio", "server CPU µs", "MB", "verdict"), rows)
+
+
+def own_client(saved: Saved) -> str:
+    """Tabulate Synod's client beside etcd and the bare pipeline."""
+    [view], rows = saved.experiments, []
+    for in_flight in view.values:
+        points = points_at(view, in_flight)
+        synod = points["synod"]
+        latency = synod.latency()
+        costs = numbers(latency.p50, latency.p99), numbers(synod.cpu_us(generator=False), synod.cpu_us(generator=True))
+        ratios = [throughput_ratio(synod, points[name]) for name in ("etcd", "bare")]
+        rows.append((in_flight, mean_text(synod.throughput), *costs, *ratios, verdict(synod, points["etcd"])))
+    header = ("in flight", "puts/s", "p50, p99 ms", "CPU µs: replicas, client", "ratio to etcd", "to the bare pipeline")
+    return table((*header, "verdict"), rows)
+
+
+def leaderless(saved: Saved) -> str:
+    """Tabulate throughputs relative to MultiPaxos."""
+    points = {point.deployment.protocol: point for point in saved.experiments[0].points}
+    baseline = points.pop("multipaxos")
+    rows = [(name, throughput_ratio(point, baseline), verdict(point)) for name, point in points.items()]
+    return table(("protocol", "throughput relative to MultiPaxos", "verdict"), rows)
+
+
+def _shaping(view: ExperimentView) -> str:
+    shapers = sorted({run.network.shaper for run in view.runs if run.network})
+    return f"Links were shaped {' and '.join(_SHAPERS.get(name, name) for name in shapers)}."
+
+
+def _model_error(errors: Sequence[float]) -> str:
+    sizes = [abs(error) for error in errors]
+    return f"The model's median error here is {median(sizes):.0%}, and its largest {max(sizes):.0%}."
+
+
+def regions(calibration: Saved, saved: Saved) -> str:
+    """Tabulate measured and predicted latencies by region."""
+    [view], constants = saved.experiments, load(calibration.results / CALIBRATION)
+    compared = {(row.label, row.region): row for row in Model(constants).compared(view) if row.region}
+    names, rows = view.runs[0].regions, []
+    for point in view.points:
+        if not all((point.label, name) in compared for name in names):
+            rows.append((point.label, *["–"] * (len(names) + 1), verdict(point)))
+            continue
+        by_region = [compared[point.label, name] for name in names]
+        cells = [numbers(row.measured_ms, row.predicted_ms) for row in by_region]
+        worst = max((row.latency_error for row in by_region), key=abs)
+        rows.append((point.label, *cells, f"{worst:+.0%}", verdict(point)))
+    notes = [_model_error([row.latency_error for row in compared.values()]), _shaping(view)]
+    notes += [f"The calibration warned: {reason}." for reason in reliability_warnings(constants)]
+    header = ("mean ms: measured, predicted", *map(str.title, names), "largest error", "verdict")
+    return f"{table(header, rows)}\n\n{' '.join(notes)}"
+
+
+def advice(*scenarios: Saved) -> str:
+    """Tabulate the measured and predicted latency of metadata calls."""
+    rows, errors = [], []
+    for saved in scenarios:
+        [view] = saved.experiments
+        points = {point.deployment.protocol: point for point in view.points}
+        scenario = f"`{saved.output['scenario']['workload']['name']}` on `{view.runs[0].deployment.topology}`"
+        for entry in saved.output["ranking"]:
+            if latencies := entry["measured"]["latencies"]:
+                protocol, measured_ms, predicted_ms = (
+                    entry["protocol"],
+                    latencies["mean_ms"],
+                    entry["predicted"]["mean_ms"],
+                )
+                errors.append(predicted_ms / measured_ms - 1)
+                rows.append(
+                    (scenario, protocol, measured_ms, predicted_ms, f"{errors[-1]:+.0%}", verdict(points[protocol]))
+                )
+    header = ("workload", "protocol", "mean ms", "predicted", "error", "verdict")
+    return f"{table(header, rows)}\n\n{_model_error(errors)} {_shaping(view)}"
+
+
+def conflicts(saved: Saved) -> str:
+    """Tabulate latencies by region and share of conflicts."""
+    [view], rows = saved.experiments, []
+    names = view.runs[0].regions
+    for label in view.labels:
+        for point in view.of(label):
+            means = [mean_text(point.latency(region=name).mean) for name in names]
+            rows.append((point.deployment.protocol, point.value, *means, share_text(point.slow_paths), verdict(point)))
+    header = ("mean ms", "conflicts, %", *map(str.title, names), "slow paths", "verdict")
+    return f"{table(header, rows)}\n\n{_shaping(view)}"
+
+
+def migration(saved: Saved) -> str:
+    """Tabulate latencies before and after objects have moved."""
+    [view] = saved.experiments
+    [point] = view.points
+    rows = [(row.region.title(), row.first.mean, row.last.mean, row.measured_ms) for row in convergence_rows(point)]
+    header = ("mean ms", "first ten seconds", "last ten seconds", "round trip to the local quorum")
+    return f"{table(header, rows)}\n\nVerdict: {verdict(point)}. {_shaping(view)}"
+
+
+def faults(saved: Saved) -> str:
+    """Tabulate what clients see of each fault."""
+    rows = []
+    for view in saved.experiments:
+        [run] = view.runs
+        pauses = numbers(*(fault.pause_ms for fault in run.faults))
+        errors = numbers(run.summary.failed, run.summary.unknown)
+        rows.append((view.title, pauses, run.summary.max_ms, errors, verdict(*view.points)))
+    return table(("event", "pause, ms", "slowest operation, ms", "operations: failed, unknown", "verdict"), rows)

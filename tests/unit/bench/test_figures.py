@@ -1,0 +1,112 @@
+"""`make figures`: its refusals, its saved results, and the regions that it rewrites."""
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from bench.figures import conditions, pages
+from bench.figures.conditions import FiguresError
+from bench.figures.markdown import REGION, fill_regions
+from bench.figures.plan import PLAN, Measurement
+from bench.figures.runner import Runner
+from bench.figures.saved import RECORD, Record, read_saved
+
+ROOT = Path(__file__).parents[3]
+PAGE = (
+    "before\n<!-- figures: keys -->\nstale\n<!-- /figures -->\n<!-- figures: provenance -->\n<!-- /figures -->\nafter\n"
+)
+KEYS = {"load": 20, "restart": 1, "replace": 2, "backup": 4.25, "disk": 2, "memory": 300}
+PRINTS = Measurement("prints", 100, "python -c 'print([1])'", "")
+
+
+@pytest.fixture
+def checkout(tmp_path, monkeypatch):
+    """A clean checkout, an optimised interpreter and an idle machine."""
+    root = tmp_path / "checkout"
+    (root / "docs/reference").mkdir(parents=True)
+    for page in pages.PAGES:
+        (root / page).write_text(PAGE)
+    git = ["git", "-c", "user.name=test", "-c", "user.email=test@example.org", "-c", "commit.gpgsign=false"]
+    for arguments in (["init"], ["add", "."], ["commit", "-m", "pages"]):
+        subprocess.run([*git, *arguments], cwd=root, check=True, capture_output=True)
+    monkeypatch.setitem(conditions.sysconfig.get_config_vars(), "CONFIG_ARGS", "'--enable-optimizations'")
+    monkeypatch.setattr(conditions.psutil, "cpu_percent", lambda **_: [2.0, 3.0])
+    return root
+
+
+def save(directory, name="keys", output=KEYS, **changes):
+    record = Record(
+        command="measure", commit="abc", platform="CPython", versions={}, started="", seconds=1, trial=False
+    )
+    (directory / name).mkdir()
+    (directory / name / RECORD).write_bytes(msgspec.json.encode(msgspec.structs.replace(record, **changes)))
+    (directory / name / "stdout").write_text(json.dumps(output))
+    return read_saved(directory)
+
+
+@pytest.mark.parametrize("reason", ["busy", "uncommitted", "not an optimised build"])
+def test_only_a_trial_runs_under_bad_conditions(checkout, tmp_path, monkeypatch, reason):
+    if reason == "busy":
+        monkeypatch.setattr(conditions.psutil, "cpu_percent", lambda **_: [20.0, 30.0])
+    elif reason == "uncommitted":
+        (checkout / "new.py").touch()
+    else:
+        monkeypatch.setitem(conditions.sysconfig.get_config_vars(), "CONFIG_ARGS", "'--enable-shared'")
+        monkeypatch.setattr(sys, "base_prefix", "/opt/python")
+    with pytest.raises(FiguresError, match=reason):
+        Runner(root=checkout, directory=tmp_path).run([PRINTS])
+    assert not read_saved(tmp_path)
+    assert Runner(root=checkout, directory=tmp_path, trial=True).run([PRINTS]) == []
+
+
+def test_a_failed_measurement_does_not_stop_the_next(checkout, tmp_path, monkeypatch):
+    monkeypatch.setattr("bench.figures.runner.CLEANUP_TIMEOUT_S", 0)
+    (checkout / "README.md").write_text("rendered earlier")
+    fails = Measurement("fails", 100, "python -c 'raise SystemExit(3)'", "")
+    hangs = Measurement("hangs", 0, "python -c 'import signal; signal.pause()'", "")
+    runner = Runner(root=checkout, directory=tmp_path, generated=pages.PAGES)
+    assert runner.run([fails, hangs, PRINTS]) == ["fails", "hangs"]
+    saved = read_saved(tmp_path)
+    assert [result.record.error for result in saved.values()] == ["exit status 3", "timed out after 0 s", ""]
+    assert saved["prints"].output == [1]
+
+
+def test_rendering_changes_only_the_regions_and_is_idempotent(checkout, tmp_path):
+    saved, texts = save(tmp_path), set()
+    for _ in range(2):
+        pages.render(saved, checkout, checkout)
+        texts.add((checkout / "README.md").read_text())
+    [text] = texts
+    assert "| `synod backup`, s | 4.25 |" in text
+    assert REGION.sub("", text) == REGION.sub("", PAGE)
+
+
+@pytest.mark.parametrize("changes", [{"error": "exit status 1"}, {"output": {}}])
+def test_a_region_without_a_result_loses_its_old_figures(checkout, tmp_path, changes):
+    problems = pages.render(save(tmp_path, **changes), checkout, checkout)
+    assert any(problem.startswith("keys has") for problem in problems)
+    assert f"keys -->\n\n{pages.NOT_MEASURED}\n\n<!--" in (checkout / "README.md").read_text()
+
+
+@pytest.mark.parametrize(("changes", "reason"), [({"trial": True}, "trial"), ({"commit": "def"}, "--mixed")])
+def test_trials_and_mixed_commits_stay_out_of_the_manual(checkout, tmp_path, changes, reason):
+    save(tmp_path)
+    with pytest.raises(FiguresError, match=reason):
+        pages.render(save(tmp_path, "tls", **changes), checkout, checkout)
+    assert (checkout / "README.md").read_text() == PAGE
+
+
+def test_an_unclosed_region_swallows_no_prose():
+    page = PAGE.replace("<!-- /figures -->", "prose", 1)
+    assert fill_regions(page, {"keys": "new"}) == page
+
+
+def test_the_page_shows_every_measurement_once():
+    regions = [match[2] for match in REGION.finditer((ROOT / "docs/reference/performance.md").read_text())]
+    assert sorted(regions) == sorted([*pages.TABLES, "provenance", "failover"])
+    shown = [source for name in pages.TABLES for source in pages.SOURCES.get(name, (name,))]
+    assert sorted(shown) == sorted(measurement.name for measurement in PLAN)
