@@ -13,11 +13,12 @@ from collections.abc import AsyncIterator
 from typing import Final
 
 from starlette.requests import Request
-from starlette.responses import JSONResponse, Response, StreamingResponse
+from starlette.responses import JSONResponse, Response
 
 from replica.client import AsyncWatch
 from replica.client.errors import SynodError
 from replica.console.pages.query_params import integer_param
+from replica.console.streaming import ClosingResponse
 from replica.kv.operations import prefix_end
 from replica.metadata import AsyncMetadata
 
@@ -110,7 +111,7 @@ async def changes(request: Request) -> Response:
     metadata: AsyncMetadata = request.state.visitor.metadata
     identity, after = integer_param(request, "object", 0), integer_param(request, "after", 0)
     await metadata.open()
-    return StreamingResponse(
+    return ClosingResponse(
         stream(metadata, watches_of(metadata, identity, after)),
         media_type="text/event-stream",
         headers={"x-accel-buffering": "no"},  # or nginx would hold events back until its buffer is full

@@ -21,7 +21,7 @@ from replica.atomic_files import AtomicFile, flush_path
 from replica.datasets.content.errors import ContentError, NoData, UnsafeName
 from replica.datasets.content.file_store import create_file
 from replica.datasets.content.listing import RESERVED_PREFIX
-from replica.datasets.content.sources import STREAM_BYTES, Source, absolute_uri, is_web, local_path
+from replica.datasets.content.sources import Source, absolute_uri, is_web, local_path
 
 PATH_BYTES_MAX: Final = 1024
 """The longest key that S3 accepts."""
@@ -169,15 +169,6 @@ class PendingFile:
     def discard(self) -> None:
         """Remove the temporary file. Call it after `commit` too."""
         self._staged.close()
-
-
-def read_chunks(file: IO[bytes], start: int, end: int) -> Iterator[bytes]:
-    """Yield a range of a file, and close it."""
-    with file:
-        file.seek(start)
-        while start < end and (chunk := file.read(min(STREAM_BYTES, end - start))):
-            start += len(chunk)
-            yield chunk
 
 
 class _LocalFiles:

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
-from starlette.responses import Response, StreamingResponse
+from starlette.responses import Response
 
 from replica.client.errors import SynodError
 from replica.console.artifacts.responses import DOWNLOAD
@@ -18,6 +18,7 @@ from replica.console.columns import Column, available_columns, cells, duration_m
 from replica.console.pages.table_query import TableQuery
 from replica.console.related import read_experiments, read_related
 from replica.console.rendering import PLURALS, format_time
+from replica.console.streaming import ClosingResponse
 from replica.metadata import AsyncMetadata, Execution
 from replica.metadata.mlflow.mapping import run_id_of
 from replica.metadata.model import AnyObject, Kind
@@ -49,7 +50,7 @@ async def export(request: Request) -> Response:
         parse_order(each)
     revision = await query.revision(metadata)
     columns = [Column.of(each) for each in query.columns] or await _all_columns(metadata, query, revision)
-    return StreamingResponse(
+    return ClosingResponse(
         _lines(metadata, query, columns, revision),
         media_type="text/csv",
         headers={"content-disposition": f'{DOWNLOAD}; filename="{name}.csv"', "x-accel-buffering": "no"},

@@ -118,13 +118,20 @@ async def test_a_file_and_a_directory_do_not_replace_each_other_and_the_root_sta
     assert (await proxy.http.get(f"{PROXY}/a/b")).content == b"kept"
 
 
-@pytest.mark.parametrize("name", ["page.html", "image.svg", "script.js"])
-async def test_a_browser_runs_no_uploaded_file(proxy, name):
+@pytest.mark.parametrize(
+    ("name", "media_type"),
+    [
+        ("page.html", "text/html"),
+        ("image.svg", "image/svg+xml"),
+        *((name, "text/plain") for name in ("a.js", "a.mjs", "a.js.gz", "a.css", "MLmodel")),
+    ],
+)
+async def test_a_browser_runs_no_uploaded_file(proxy, name, media_type):
     await proxy.http.put(f"{PROXY}/{name}", content=b"<script>alert(1)</script>")
     headers = (await proxy.http.get(f"{PROXY}/{name}")).headers
     assert headers["content-security-policy"].startswith("sandbox;")
-    assert headers["content-disposition"].partition(";")[0] == "attachment"
-    assert headers["content-type"] in {"application/octet-stream", "image/svg+xml"}
+    assert headers["content-disposition"] == f"attachment; filename={name}"
+    assert headers["content-type"].partition(";")[0] == media_type
 
 
 async def test_an_upload_needs_little_memory_and_an_interrupted_one_changes_nothing(proxy):

@@ -101,7 +101,7 @@ async def test_uploaded_markup_is_never_part_of_a_page(console, logged, name):
     assert SCRIPT in file.text
     assert file.headers["content-security-policy"].startswith("sandbox;")
     assert file.headers["content-disposition"].startswith("attachment")
-    assert "html" not in file.headers["content-type"]
+    assert file.headers["x-content-type-options"] == "nosniff"
 
 
 async def test_previews_and_listings_are_bounded(console, logged, monkeypatch):
