@@ -46,6 +46,7 @@ from replica.metadata.storage.keys import (
     trailing_id,
     type_number,
 )
+from replica.metadata.traces.check import record_faults
 from replica.output import printable
 
 FAULTS_MAX: Final = 1000
@@ -140,6 +141,8 @@ class _Checker:
             self.report.add(f"{key!r} is missing")
         await self._metrics()
         await self._values()
+        async for fault in record_faults(self.db, self.report.revision):
+            self.report.add(fault)
         await self._visit_all(self.keys.audit, self._record)
         for identity in present:
             if identity not in self.objects:

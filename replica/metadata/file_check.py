@@ -15,6 +15,9 @@ from replica.metadata.model import Artifact
 from replica.metadata.storage.addresses import root_uri
 from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.database import Database
+from replica.metadata.traces.check import file_faults
+from replica.metadata.traces.files import TraceFiles
+from replica.metadata.traces.store import find_roots
 
 
 class FileReport(msgspec.Struct, kw_only=True):
@@ -39,10 +42,11 @@ async def check_files(
     storage_options: StorageOptions = None,
     quick: bool = False,
 ) -> FileReport:
-    """Verify the files of all artifacts. A ``quick`` check compares only sizes, and only on this machine."""
+    """Verify the files of artifacts and traces. A ``quick`` check compares only sizes, and only on this machine."""
     report, roots = FileReport(), [root_uri(artifacts)]
     stored: list[Artifact] = []  # all are read first: the revision may be compacted before the last file is hashed
-    async for page in db.scan_prefix(db.keys.objects, await db.at(at)):
+    revision = await db.at(at)
+    async for page in db.scan_prefix(db.keys.objects, revision):
         for item in page:
             try:
                 artifact = decode_object(item)
@@ -54,6 +58,9 @@ async def check_files(
                     stored.append(artifact)
                 else:
                     report.external += 1
+    trace_files = TraceFiles(await find_roots(db, artifacts), db.keys.prefix.decode(), storage_options)
+    report.files, faults = await file_faults(db, trace_files, revision, quick=quick)
+    report.count, report.faults = len(faults), faults[:FAULTS_MAX]
     results = await map_in_threads(lambda artifact: verify_files(artifact, storage_options, digests=not quick), stored)
     for artifact, (files, faults) in zip(stored, results, strict=True):
         if faults and at is None:

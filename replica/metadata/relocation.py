@@ -94,7 +94,14 @@ class Relocation:
         if not dry_run:
             await self._move_records(db.keys.registrations, Registration, unmoved)
             await self._move_records(db.keys.releases, Release, unmoved)
+            if await db.get_key(db.keys.trace_root, db.newest_revision):
+                await db.transact(None, self._move_trace_root)
         return report
+
+    async def _move_trace_root(self, txn: TransactionBuilder) -> None:
+        """Rewrite the one address of traces. Their records hold only paths inside it."""
+        if item := await txn.get(self._db.keys.trace_root):
+            txn.put(item.key, self._move(item.value.decode()).encode())
 
     async def _move_records(self, prefix: bytes, kind: type[Registration | Release], unmoved: set[bytes]) -> None:
         """Rewrite the records by which garbage collection finds files, except those of the ``unmoved`` groups."""

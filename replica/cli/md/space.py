@@ -31,7 +31,9 @@ artifacts_option = click.option(
 )
 
 
-def _parse_grace(_context: click.Context, _parameter: click.Parameter, text: str) -> float:
+def _parse_duration(_context: click.Context, _parameter: click.Parameter, text: str | None) -> float | None:
+    if text is None:
+        return None
     if (match := re.fullmatch(r"0|([0-9]{1,9}(?:\.[0-9]+)?)([smhd])", text)) is None:
         raise click.BadParameter("write 0, or a number and a unit, such as 90s, 30m, 12h or 7d")
     return float(match[1]) * _UNITS_S[match[2]] if match[1] else 0.0
@@ -132,11 +134,15 @@ def prune(*, run: str, keep: int, pattern: str | None, dry_run: bool, as_json: b
 @click.command(epilog=EXIT_STATUS_HELP)
 @dry_run_option
 @click.option(
-    "--grace", "grace_s", default="7d", show_default=True, callback=_parse_grace, metavar="DURATION",
+    "--grace", "grace_s", default="7d", show_default=True, callback=_parse_duration, metavar="DURATION",
     help="Leave what was deleted more recently.",
 )  # fmt: skip
 @click.option("--keep-checkpoints", type=click.IntRange(min=1), metavar="N", help="Also prune every run to N.")
 @pattern_option
+@click.option(
+    "--keep-traces", "keep_traces_s", callback=_parse_duration, metavar="DURATION",
+    help="Also delete the traces that are older, such as 30d.",
+)  # fmt: skip
 @click.option("--unregistered", is_flag=True, help="Also uploads that were never registered. Sync all spools first.")
 @click.option("--legacy", is_flag=True, help="Also deleted files of earlier releases, if no other store has this root.")
 @click.option("--adopt", multiple=True, metavar="ID", help="Also the files of this store id, whose store is gone.")
@@ -149,7 +155,7 @@ def gc(*, progress: bool | None, as_json: bool, **options: Any) -> None:
     It is safe beside running trainings and backups, and may be interrupted. It exits with 1 if the storage failed.
     """
     names = ("dry_run", "grace_s", "keep_checkpoints", "pattern", "unregistered", "legacy", "adopt", "artifacts")
-    arguments = {name: options.pop(name) for name in names}
+    arguments = {name: options.pop(name) for name in (*names, "keep_traces_s")}
     with open_metadata(as_json=as_json, **options) as metadata, progress_reporter(progress, quiet=as_json) as reporter:
         report = metadata.gc(progress=reporter, **arguments)
     _print_report(report, as_json=as_json)

@@ -49,7 +49,7 @@ class Deleter:
         be removed now are reported, and left to `gc`. An interrupted call can be repeated.
 
         Args:
-            cascade: also delete a context's runs and child contexts, or a run's child runs, and declared outputs.
+            cascade: also delete a context's runs, traces and child contexts, a run's child runs, and declared outputs.
             keep: ``"used"`` spares the outputs that have an alias, a stage, or a consumer or dependant that stays.
                 ``"models"`` spares those and all models.
             dry_run: change nothing, and return what would happen.
@@ -172,6 +172,8 @@ async def delete_selection(
     with reclaiming():
         await executor.delete(select, scope)
     await _remove_files(backend, policy, report, executor.artifacts)
+    if experiments := executor.traced.intersection(report.deleted):
+        await _delete_traces(backend, policy, report, experiments)
     return report
 
 
@@ -191,6 +193,22 @@ async def _remove_files(backend: Backend, policy: Policy | None, report: Deletio
                 await FileCollector(backend, policy, report, deleted).collect()
     except SynodError as error:  # raising it would say that the deletion had no effect
         report.errors.append(f"the files are left to synod md gc: {error.reason}")
+
+
+async def _delete_traces(backend: Backend, policy: Policy | None, report: Deletion, experiments: set[int]) -> None:
+    from replica.metadata.traces.retention import TraceDeleter
+    from replica.metadata.traces.store import open_traces
+
+    try:
+        if policy is None:
+            deleter = TraceDeleter(await open_traces(backend), report, removable=None)
+        else:
+            traces = await open_traces(backend, policy.roots[0], policy.storage_options)
+            deleter = TraceDeleter(traces, report, removable=policy.allows or bool)
+        for experiment in experiments:
+            await deleter.delete_until(experiment)
+    except SynodError as error:
+        report.errors.append(f"the traces are left to synod md gc: {error.reason}")
 
 
 def _scope(cascade: bool, keep: Keep) -> Scope:

@@ -57,6 +57,8 @@ class PlanExecutor:
         self._report, self._progress = report, progress
         self.artifacts: list[Artifact] = []
         """The deleted and purged artifacts, as they were before."""
+        self.traced: set[int] = set()
+        """The planned experiments that have traces. The caller deletes those, or leaves them to gc."""
 
     async def delete(self, select: Selector, scope: Scope) -> None:
         """Plan and execute a deletion, and again if it races with a writer. Raises the planner's errors, `Conflict`."""
@@ -66,7 +68,9 @@ class PlanExecutor:
             revision = await (db.revision() if report.dry_run else roll_back_dead(db))
             planner = Planner(self._backend, scope, revision)
             try:
-                await self._execute(await planner.plan(await select(revision)))
+                steps = await planner.plan(await select(revision))
+                self.traced.update(step.node.obj.id for step in steps if step.node.has_traces)
+                await self._execute(steps)
             except _PlanOutdated:
                 continue
             except MetadataError as error:

@@ -59,6 +59,7 @@ class GarbageCollector:
         grace_s: float = GRACE_S,
         keep_checkpoints: int | None = None,
         pattern: str | None = None,
+        keep_traces_s: float | None = None,
         unregistered: bool = False,
         legacy: bool = False,
         adopt: str | Iterable[str] = (),
@@ -74,6 +75,7 @@ class GarbageCollector:
             dry_run: change nothing, and return what would happen.
             grace_s: leave what was deleted less than this long ago; by default a week.
             keep_checkpoints, pattern: also `prune` every run.
+            keep_traces_s: also delete the traces that began longer ago than this, with their assessments.
             unregistered: also remove uploads that no artifact ever had, except those of live runs. A spool that still
                 holds the record of one loses that file.
             legacy: also remove the files of deleted artifacts that an earlier release or an import put in the root.
@@ -89,14 +91,16 @@ class GarbageCollector:
         keep = 0 if keep_checkpoints is None else validate_retention(keep_checkpoints, pattern)
         policy = msgspec.structs.replace(
             default_policy(storage_options, artifacts),
-            before_ms=_grace_start_ms(grace_s),
+            before_ms=None if grace_s == 0 else _period_start_ms("the grace period", grace_s),
             unregistered=unregistered,
             legacy=legacy,
             adopt=_store_ids(adopt),
         )
+        expired_ms = None if keep_traces_s is None else _period_start_ms("the retention of traces", keep_traces_s)
         report, progress = Deletion(dry_run=dry_run), progress or ignore_progress
         with reclaiming():
             await self._collect(policy, partial(self._superseded, keep, pattern) if keep else None, report, progress)
+        await self._collect_traces(policy, expired_ms, report, progress)
         if not dry_run:
             progress("merging points", 0, 1)
             with suppress(StorageFull):  # merging writes, and can wait for the compaction that frees the space
@@ -119,6 +123,25 @@ class GarbageCollector:
         progress("finding files", 0, 1)
         survey, groups = await self._survey(policy, report)
         await FileCollector(backend, policy, report, executor.artifacts, survey).collect(groups, progress)
+
+    async def _collect_traces(
+        self, policy: Policy, expired_ms: int | None, report: Deletion, progress: Progress
+    ) -> None:
+        """Delete the traces that have expired or lost their experiment, and remove the files that no trace names."""
+        from replica.metadata.traces.retention import TraceDeleter
+        from replica.metadata.traces.store import open_traces
+
+        traces = await open_traces(self._backend, policy.roots[0], policy.storage_options)
+        deleter = TraceDeleter(traces, report, adopt=policy.adopt)
+        await deleter.collect(policy.before_ms)
+        experiments = await deleter.experiments()
+        stored = await self._backend.reader.read_stored(experiments, self._db.newest_revision)
+        for done, (identity, experiment) in enumerate(zip(experiments, stored, strict=True)):
+            progress("deleting traces", done, len(experiments))
+            if experiment is None or identity in report.deleted:
+                await deleter.delete_until(identity)
+            elif expired_ms is not None:
+                await deleter.delete_until(identity, expired_ms)
 
     async def _objects(self, wanted: Callable[[TypeDef], bool], revision: int) -> AsyncIterator[AnyObject]:
         for typedef in filter(wanted, await self._backend.types.types(at=revision)):
@@ -201,10 +224,10 @@ def _deleted_ms(obj: AnyObject) -> int | None:
     return time_ms if isinstance(time_ms, int) else None
 
 
-def _grace_start_ms(grace_s: object) -> int | None:
-    if not isinstance(grace_s, int | float) or not 0 <= grace_s < math.inf:
-        raise InvalidValue(f"the grace period must be 0 or more seconds, not {grace_s!r}")
-    return now_ms() - int(1000 * min(grace_s, now_ms())) if grace_s else None
+def _period_start_ms(what: str, period_s: object) -> int:
+    if not isinstance(period_s, int | float) or not 0 <= period_s < math.inf:
+        raise InvalidValue(f"{what} must be 0 or more seconds, not {period_s!r}")
+    return now_ms() - int(1000 * min(period_s, now_ms()))
 
 
 def _store_ids(adopt: str | Iterable[str]) -> tuple[str, ...]:

@@ -9,11 +9,14 @@ from typing import Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
+from replica.client import Range
+from replica.kv.operations import prefix_end
 from replica.metadata.backend import Backend
 from replica.metadata.errors import MetadataError, WrongState, referenced
 from replica.metadata.model import (
     DATASET_REFERENCE_TYPE,
     DELETED_PROPERTY,
+    EXPERIMENT,
     FILE_TYPE,
     LOGGED_MODEL_TYPE,
     MODEL_STAGE_TAG,
@@ -29,7 +32,7 @@ from replica.metadata.model import (
 from replica.metadata.objects.file_registry import path_of
 from replica.metadata.objects.tags import decode_tag
 from replica.metadata.storage.file_paths import enclosing_paths
-from replica.metadata.storage.keys import ALIAS, trailing_id, type_number
+from replica.metadata.storage.keys import ALIAS, hexadecimal, trailing_id, type_number
 
 Keep: TypeAlias = Literal["nothing", "used", "models"]
 
@@ -56,6 +59,7 @@ class Node(msgspec.Struct):
     aliases: list[str] = []
     stage: str | None = None
     live: bool = False
+    has_traces: bool = False
 
     def neighbours(self, *codes: bytes) -> list[int]:
         """Return the ids at the other ends of the edges with these codes."""
@@ -225,6 +229,7 @@ class Planner:
         outputs = [output for output in self._remaining(node, b"do") if output.obj.type not in _LOGGED_TYPES]
         parts = [f"{output.obj.id}, which it produced" for output in outputs]
         parts += [f"{part.obj.id}, which belongs to it" for part in self._remaining(node, b"rp", b"mm", b"pc")]
+        parts += ["its traces"] if node.has_traces else []
         return referenced(label, parts, remedy="cascade=True (--cascade) deletes them too") if parts else None
 
     def _keep(self, node: Node, reason: str) -> None:
@@ -260,6 +265,10 @@ class Planner:
                 running.append(node)
             elif isinstance(obj, Artifact) and (obj.type, obj.state) == (MODEL_TYPE, PUBLISHED):
                 versions.append(node)
+            elif obj.type == EXPERIMENT:
+                first = keys.traces + hexadecimal(obj.id)
+                (page,) = await db.fetch_pages([Range(first, prefix_end(first), 1, keys_only=True, revision=revision)])
+                node.has_traces = bool(page.items)
         markers = await db.fetch_all([keys.run_markers(node.obj.id)[1] for node in running], revision)
         for node, marker in zip(running, markers, strict=True):
             # MLflow's runs have no lease, and stay running for ever if their process dies.

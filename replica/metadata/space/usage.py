@@ -32,12 +32,13 @@ _CATEGORIES: Final = {
     "edges": "e/",
     "indexes": "n/ x/ w/ i/ j/ h/",
     "file records": "F/ G/ D/r/",
+    "traces": "T/ V/",
     "audit": "a/",
     "history": "H/",
     "tombstones": "z/ D/c/",
 }
 _CATEGORY_OF: Final = {start.encode(): name for name, starts in _CATEGORIES.items() for start in starts.split()}
-_OWNED: Final = re.compile(rb"[myRCMYofgebH]/([0-9a-f]{16})")
+_OWNED: Final = re.compile(rb"(?:[myRCMYofgebHV]|T/t)/([0-9a-f]{16})")
 _FILE_CATEGORIES: Final = {FILE_TYPE: "files of runs", MODEL_TYPE: "models", LOGGED_MODEL_TYPE: "models"}
 
 
@@ -97,6 +98,12 @@ class _Tally:
         self._record_bytes[owner] += size
         if key.startswith(b"o/"):
             self._add_object(item)
+        elif key.startswith(b"T/t/"):
+            from replica.metadata.traces.records import decode_record
+
+            sizes = [batch.stored_size for batch in decode_record(item).batches]
+            self._usage.files.setdefault("spans of traces", Size()).add(sizes)
+            self._file_bytes[owner] += sum(sizes)
         elif key.startswith(b"e/") and code == b"/uo":
             self._producers[owner] = trailing_id(key)
         elif key.startswith(b"e/") and code == b"/mc":

@@ -15,11 +15,12 @@ import msgspec
 from replica.client.errors import NotCommitted
 from replica.datasets.content.errors import ContentError, NoData
 from replica.metadata.backend import Backend
+from replica.metadata.storage.addresses import root_uri
+from replica.metadata.storage.database import Database
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.traces.files import TRACE_BYTES_MAX, TraceFiles, digest_of, merge_spans
 from replica.metadata.traces.model import COST, DERIVED_TAGS, TOKEN_USAGE, Span, SpanBatch, Trace, TraceRecord
 from replica.metadata.traces.records import TraceTable, decode_record
-from replica.metadata.tracking.settings import artifact_location
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -63,11 +64,15 @@ def split_by_size(records: Iterable[TraceRecord]) -> list[list[TraceRecord]]:
 async def open_traces(
     backend: Backend, artifacts: str | os.PathLike[str] | None = None, storage_options: Mapping[str, Any] | None = None
 ) -> TraceStore:
-    """Return a store's traces. Their root is ``artifacts``, else the one last written to, else the default one."""
-    await backend.db.open_nearby()
-    (recorded,) = await backend.db.fetch_nearby([backend.keys.trace_root])
-    roots = [os.fspath(artifacts or ""), recorded.value.decode() if recorded else "", artifact_location()]
-    return TraceStore(backend, list(filter(None, roots)), storage_options)
+    """Return a store's traces, with their files in the roots that `find_roots` returns."""
+    return TraceStore(backend, await find_roots(backend.db, artifacts), storage_options)
+
+
+async def find_roots(db: Database, artifacts: str | os.PathLike[str] | None = None) -> list[str]:
+    """Return where the files of traces may be: in ``artifacts``, the root last written to, and this process's."""
+    await db.open_nearby()
+    (recorded,) = await db.fetch_nearby([db.keys.trace_root])
+    return list(filter(None, [os.fspath(artifacts or ""), recorded.value.decode() if recorded else "", root_uri(None)]))
 
 
 class TraceStore:

@@ -19,6 +19,7 @@ from deploy import Cluster
 from replica.client import connect
 from replica.metadata.check import check
 from tests.integration.mlflow.random_calls import Call, RandomCalls
+from tests.integration.mlflow.random_trace_calls import trace_calls
 from tests.support.mlflow import console_process, mlflow_python
 
 pytestmark = [pytest.mark.peers, pytest.mark.timeout(3600)]
@@ -30,6 +31,7 @@ TIMES = re.compile(r"creation_time|last_update_time|(creation|last_updated)_time
 UNORDERED = {
     *("tags", "params", "data.metrics", "aliases", "latest_versions", "dataset_summaries"),
     *("dataset_inputs", "model_inputs", "model_outputs"),
+    *("attributes", "assessments", "request_metadata"),
 }
 SERVER_ERROR = {"status": 500, "error_code": "INTERNAL_ERROR"}
 BAD_REQUEST = {"status": 400, "error_code": "BAD_REQUEST"}
@@ -41,6 +43,7 @@ class Server:
 
     def __init__(self, client):
         self.client = client
+        client.headers["x-mlflow-experiment-id"] = "0"  # for OTLP
         self.ids = {}
         self.symbols = {}
 
@@ -48,6 +51,7 @@ class Server:
         """Return the normalized pages of a response, or its error."""
         path, request = json.loads(re.sub(r"<\w+>", lambda symbol: self.ids[symbol[0]], json.dumps(call[1:3])))
         url = f"/{'ajax-api' if path.endswith('search-datasets') else 'api'}/2.0/mlflow/{path}"
+        url = path if path.startswith("/") else url
         pages = []
         while True:
             response = self.client.request(call.method, url, **{"params" if call.method == "GET" else "json": request})
@@ -190,3 +194,27 @@ def test_both_servers_answer_the_web_ui_alike(servers):
     outcomes = enumerate(zip(*map(web_ui_outcomes, servers), strict=True))
     differences = [first_difference(theirs, ours, str(number)) for number, (theirs, ours) in outcomes]
     assert not any(differences), "\n".join(filter(None, differences))
+
+
+def comparable_trace(value):
+    """Mask where a trace's files are, round floats, and join the pages of a search."""
+    if isinstance(value, list):
+        if value and all(isinstance(page, dict) and page.keys() <= {"traces"} for page in value):
+            value = [trace for page in value for trace in page.get("traces", [])]  # MLflow may end with an empty page
+        return [comparable_trace(each) for each in value]
+    if isinstance(value, dict):
+        return {name: comparable_trace(each) for name, each in value.items()}
+    if isinstance(value, str) and value.startswith("mlflow-artifacts:"):
+        return "<location>"
+    return round(value, 9) if isinstance(value, float) else value
+
+
+def test_both_servers_give_the_same_responses_about_traces(servers):
+    differences, outcomes = [], Counter()
+    for call in trace_calls(SEED, 16):
+        theirs, ours = (comparable_trace(each.call(call)) for each in servers)
+        outcomes["error" if isinstance(theirs, dict) else "content" if any(theirs) else "empty"] += 1
+        if difference := first_difference(theirs, ours):
+            differences.append(f"{call.method} {call.path} {str(call.request)[:300]}\n    {difference}")
+    assert not differences, f"{len(differences)} differences:\n" + "\n".join(differences)
+    assert outcomes["content"] > 100 > outcomes["error"] > 5, outcomes

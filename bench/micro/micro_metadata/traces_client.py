@@ -1,0 +1,79 @@
+"""The client of the ``traces`` benchmark. It runs in MLflow's environment, and imports nothing from this project.
+
+Each line of its input is a request in JSON, which it answers with the times of the calls.
+"""
+
+from __future__ import annotations
+
+import importlib
+import json
+import random
+import sys
+import time
+from collections import Counter
+from collections.abc import Callable
+from typing import Any
+
+BATCH_TRACES = 100
+TEXT = "the quick brown fox jumps over the lazy dog " * 10
+
+
+def export_request(first: int) -> bytes:
+    """Return an OTLP request with traces of three spans, which depend only on their numbers."""
+    service = importlib.import_module("opentelemetry.proto.collector.trace.v1.trace_service_pb2")
+    request = service.ExportTraceServiceRequest()
+    spans = request.resource_spans.add().scope_spans.add().spans
+    for number in range(first, first + BATCH_TRACES):
+        rng, start_ns = random.Random(number), (1_700_000_000 + number) * 10**9
+        trace_id, end_ns = rng.randbytes(16), start_ns + rng.randrange(10**10)
+        values = {"input.value": TEXT, "output.value": TEXT, "mlflow.traceTag.user": f"u{number % 50}"}
+        for depth in (1, 2, 3):
+            span = spans.add(trace_id=trace_id, span_id=depth.to_bytes(8), name=f"step{depth}")
+            span.parent_span_id = (depth - 1).to_bytes(8) if depth > 1 else b""
+            span.start_time_unix_nano, span.end_time_unix_nano = start_ns, end_ns
+            for key, value in values.items():
+                span.attributes.add(key=key).value.string_value = value
+    return bytes(request.SerializeToString())
+
+
+def main() -> None:
+    mlflow, session = importlib.import_module("mlflow"), importlib.import_module("requests").Session()
+    exported = Counter[str]()
+
+    def trace() -> None:
+        with mlflow.start_span("answer") as root, mlflow.start_span("retrieve"), mlflow.start_span("generate") as leaf:
+            for span in (root, leaf):
+                span.set_inputs(TEXT)
+                span.set_outputs(TEXT)
+        mlflow.flush_trace_async_logging()
+
+    def prepare(url: str, call: str, arguments: dict[str, Any]) -> Callable[[], Any]:
+        if call == "export":
+            body = export_request(exported[url])
+            exported[url] += BATCH_TRACES
+            headers = {"content-type": "application/x-protobuf", "x-mlflow-experiment-id": "0"}
+            return lambda: session.post(f"{url}/v1/traces", data=body, headers=headers).raise_for_status()
+        client = mlflow.MlflowClient(url)
+        return trace if call == "trace" else lambda: client.search_traces(locations=["0"], **arguments)
+
+    for line in sys.stdin:
+        request = json.loads(line)
+        if request["call"] == "trace":
+            mlflow.set_tracking_uri(request["url"])
+            mlflow.set_experiment("traced")
+        times_s, cpu_s, found = [], 0.0, list[Any]()
+        for _ in range(request["calls"]):
+            call = prepare(request["url"], request["call"], request["arguments"])
+            began, began_cpu = time.perf_counter(), time.process_time()
+            found = call() or []
+            times_s.append(time.perf_counter() - began)
+            cpu_s += time.process_time() - began_cpu
+        names = [(each.info.trace_id, len(each.data.spans)) for each in found]
+        if request["call"] == "trace":  # the client does not raise if it fails to export
+            names = [span.name for span in mlflow.get_trace(mlflow.get_last_active_trace_id()).data.spans]
+        sys.stdout.write(json.dumps({"times_s": times_s, "cpu_s": cpu_s, "names": names}) + "\n")
+        sys.stdout.flush()
+
+
+if __name__ == "__main__":
+    main()
