@@ -74,6 +74,7 @@ nav:
           - how-to/tracking.md
           - how-to/compute-cluster.md
           - how-to/mlflow.md
+          - how-to/traces.md
           - how-to/import.md
           - how-to/move-and-back-up.md
           - how-to/metadata.md

@@ -17,6 +17,7 @@ from bench.micro.micro_metadata import (
     scale,
     search,
     slow_points,
+    traces,
 )
 
 COMMANDS: dict[str, ModuleType] = {
@@ -28,6 +29,7 @@ COMMANDS: dict[str, ModuleType] = {
     "found": search,
     "pages": console_search,
     "mlflow": mlflow_api,
+    "traces": traces,
     "runs": run_table,
 }
 

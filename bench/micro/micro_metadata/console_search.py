@@ -173,10 +173,10 @@ def _mlflow_request(connection: http.client.HTTPConnection, condition: str, orde
 
 
 @contextmanager
-def console_server(endpoints: str) -> Iterator[Server]:
+def console_server(endpoints: str, *options: str) -> Iterator[Server]:
     """Run a console on a free port."""
     arguments = python_command("-m", "replica.cli", "console", "--endpoints", endpoints, "--port", "0")
-    with subprocess.Popen([*arguments, "--timeout", "60"], stdout=subprocess.PIPE, text=True) as process:
+    with subprocess.Popen([*arguments, "--timeout", "60", *options], stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
         line = process.stdout.readline()
         try:

@@ -104,17 +104,24 @@ def measure(options: argparse.Namespace) -> tuple[dict[str, Any], str, bool]:
                 lambda: [*process_family(reference.pid), *servers(directory / "postgresql").values()],
             ),
         }
-        timings, same = _run_rounds(options, sides, directory)
+        timings, same = run_rounds(options, sides, directory)
     cases = {case: {side: each.summary() for side, each in both.items()} for case, both in timings.items()}
-    return {"runs": options.runs, "cases": cases}, _table(options.runs, cases), same
+    return {"runs": options.runs, "cases": cases}, timing_table(f"{options.runs} runs", cases), same
 
 
-def _run_rounds(
-    options: argparse.Namespace, sides: Mapping[str, tuple[str, Callable[[], Iterable[int]]]], directory: Path
+def run_rounds(
+    options: argparse.Namespace,
+    sides: Mapping[str, tuple[str, Callable[[], Iterable[int]]]],
+    directory: Path,
+    *,
+    cases: Mapping[str, tuple[str, int, dict[str, Any]]] = CASES,
+    program: str = "mlflow_client.py",
+    warmed_up: Callable[[], None] = lambda: None,
 ) -> tuple[dict[str, dict[str, Timing]], bool]:
-    timings = {case: {side: Timing() for side in sides} for case in CASES}
+    """Time each case on each side with a client program. Also returns whether the sides gave the same results."""
+    timings = {case: {side: Timing() for side in sides} for case in cases}
     same = True
-    command = [options.mlflow, "-P", str(Path(__file__).with_name("mlflow_client.py"))]
+    command = [options.mlflow, "-P", str(Path(__file__).with_name(program))]
     pipe = subprocess.PIPE
     with subprocess.Popen(
         command, cwd=directory, env=mlflow_environment(), stdin=pipe, stdout=pipe, text=True
@@ -122,7 +129,9 @@ def _run_rounds(
         assert client.stdin is not None
         assert client.stdout is not None
         for repetition in range(options.repetitions + 1):
-            for case, (call, calls, arguments) in CASES.items():
+            if repetition == 1:
+                warmed_up()
+            for case, (call, calls, arguments) in cases.items():
                 found = []
                 for side, (url, processes) in list(sides.items())[:: 1 if repetition % 2 else -1]:
                     before = cpu_times(processes())
@@ -141,7 +150,7 @@ def _run_rounds(
                         used - before.get(pid, 0) for pid, used in cpu_times(processes()).items()
                     )
                 if found[0] != found[1]:
-                    log(f"the servers found different runs for {case!r}")
+                    log(f"the servers gave different results for {case!r}")
                     same = False
     return timings, same
 
@@ -229,9 +238,9 @@ def cpu_times(pids: Iterable[int]) -> dict[int, float]:
     return found
 
 
-def _table(runs: int, cases: Mapping[str, Mapping[str, Mapping[str, float]]]) -> str:
+def timing_table(size: str, cases: Mapping[str, Mapping[str, Mapping[str, float]]]) -> str:
     lines = [
-        f"{runs} runs; ms for each call, Synod / MLflow",
+        f"{size}; ms for each call, Synod / MLflow",
         f"{'':<26}{'median':>19}{'ratio':>7}{'first':>19}{'server CPU':>19}{'client CPU':>19}",
     ]
     for case, both in cases.items():

@@ -49,6 +49,8 @@ def main() -> None:
 
     def prepare(url: str, call: str, arguments: dict[str, Any]) -> Callable[[], Any]:
         if call == "export":
+            while exported[url] < arguments.get("stored", 0):
+                prepare(url, call, {})()
             body = export_request(exported[url])
             exported[url] += BATCH_TRACES
             headers = {"content-type": "application/x-protobuf", "x-mlflow-experiment-id": "0"}

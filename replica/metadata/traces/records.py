@@ -1,4 +1,4 @@
-"""The records of traces, clustered by experiment and time, with an index of ids and one of terms.
+"""The records of traces, clustered by experiment and time, with indexes of ids, terms and durations.
 
 A *position* is the inverted start time followed by the id, so that key order is MLflow's default order: newest first.
 A *term* is the hash of a field and its value.
@@ -31,6 +31,7 @@ TERMS_MAX: Final = 64
 OVERFLOW: Final = b"0" * 16
 """The only term of a trace with more than `TERMS_MAX`, which would not fit a transaction. Every lookup reads it too."""
 
+_DURATIONS: Final = b"~"
 _INDEXED_KEYS: Final = frozenset({NAME_TAG, SESSION, USER, MODEL_ID})
 _records: Final = msgspec.json.Decoder(TraceRecord)
 
@@ -43,6 +44,11 @@ def decode_record(item: KeyValue) -> TraceRecord:
 def position(time_ms: int, trace_id: str = "") -> bytes:
     """Return the position of a trace; without an id, the first one of that time."""
     return hexadecimal(TIME_MS_MAX + 1 - max(-1, min(time_ms, TIME_MS_MAX + 1))) + trace_id.encode()
+
+
+def duration_rank(duration_ms: int | None) -> bytes:
+    """Return 16 digits that sort the longest trace first, and one without a duration last."""
+    return b"f" * 16 if duration_ms is None else hexadecimal((1 << 62) - max(-(1 << 62), min(duration_ms, 1 << 62)))
 
 
 def term(entity: str, key: str, value: str) -> bytes:
@@ -97,6 +103,7 @@ class TraceTable:
         return {
             self._keys.traces + experiment + place: msgspec.json.encode(record),
             self.id_key(info.trace_id): experiment + place,
+            self._keys.trace_terms + experiment + _DURATIONS + duration_rank(info.duration_ms) + place: b"",
             **{self._keys.trace_terms + experiment + each + place: b"" for each in _terms(info)},
         }
 
@@ -155,6 +162,15 @@ class TraceTable:
                 yield await self._fetch([owner + item.key[len(prefix) :] for item in items], revision)
             else:
                 yield [decode_record(item) for item in items]
+
+    async def scan_longest(
+        self, experiment: int, first: bytes, revision: int, page: int
+    ) -> AsyncIterator[list[TraceRecord]]:
+        """Yield records in the order of `duration_rank` and position, from ``first`` on."""
+        owner = hexadecimal(experiment)
+        prefix = self._keys.trace_terms + owner + _DURATIONS
+        async for items in self._db.scan(prefix + first, prefix_end(prefix), revision, page=page):
+            yield await self._fetch([owner + item.key[len(prefix) + 16 :] for item in items], revision)
 
     async def _fetch(self, pointers: Sequence[bytes], revision: int) -> list[TraceRecord]:
         items = await self._db.fetch_all([self._keys.traces + pointer for pointer in pointers], revision)

@@ -16,6 +16,7 @@ from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTrace
 from replica.client import connect_async
 from replica.console.mlflow.traces import otlp, otlp_codec
 from replica.metadata import AsyncMetadata
+from replica.metadata.backup.api import backup, restore
 from replica.metadata.check import check
 from replica.metadata.errors import Referenced
 from replica.metadata.mlflow.errors import MlflowError
@@ -132,7 +133,9 @@ async def fill(site, infos):
 async def test_the_pages_of_a_search_are_the_sorted_matches(site):
     rng = random.Random(1)
     infos = [
-        TraceInfo(trace_id=trace_id(n), time_ms=rng.randrange(6), duration_ms=n % 7, tags={"k": rng.choice("aab")})
+        TraceInfo(
+            trace_id=trace_id(n), time_ms=rng.randrange(6), duration_ms=n % 7 or None, tags={"k": rng.choice("aab")}
+        )
         for n in range(120)
     ]
     infos[5].tags = {"k": "a"} | {f"t{number}": "" for number in range(TERMS_MAX)}
@@ -147,8 +150,9 @@ async def test_the_pages_of_a_search_are_the_sorted_matches(site):
     orders = {
         (): lambda info: -info.time_ms,
         ("timestamp",): lambda info: info.time_ms,
-        ("timestamp DESC", "execution_time"): lambda info: (-info.time_ms, info.duration_ms),
-        ("execution_time DESC",): lambda info: (-info.duration_ms, -info.time_ms),
+        ("timestamp DESC", "execution_time"): lambda info: (-info.time_ms, info.duration_ms or 9),
+        ("execution_time",): lambda info: (info.duration_ms is None, info.duration_ms, -info.time_ms),
+        ("execution_time DESC",): lambda info: (-(info.duration_ms or 0), -info.time_ms),
     }
     for (source, test), (order_by, key) in itertools.product(filters.items(), orders.items()):
         expected = [info.trace_id for info in sorted(filter(test, infos), key=key)]
@@ -160,15 +164,22 @@ async def test_the_pages_of_a_search_are_the_sorted_matches(site):
 async def test_finding_the_newest_reads_no_more_among_ten_times_the_traces(site, count):
     records = []
     for numbers in (range(count), range(count, 10 * count)):
-        await fill(site, (TraceInfo(trace_id=trace_id(n), time_ms=n, runs=["old"] * (n < 5)) for n in numbers))
+        await fill(
+            site, (TraceInfo(trace_id=trace_id(n), time_ms=n, duration_ms=n, runs=["old"] * (n < 5)) for n in numbers)
+        )
         request = {"locations": [location(site.experiment)], "max_results": 10}
         with site.meter.measure() as cost:
             pages = [
-                await site.near.post("traces/search", request | {"filter": each}) for each in ("", "run_id = 'old'")
+                await site.near.post("traces/search", request | each)
+                for each in ({}, {"filter": "run_id = 'old'"}, {"order_by": ["execution_time DESC"]})
             ]
-        assert [page["traces"][0]["trace_id"] for page in pages] == [trace_id(numbers[-1]), trace_id(4)]
+        assert [page["traces"][0]["trace_id"] for page in pages] == [
+            trace_id(numbers[-1]),
+            trace_id(4),
+            trace_id(numbers[-1]),
+        ]
         records.append(cost.records)
-    assert records[1] <= records[0] < 40
+    assert records[1] <= records[0] < 70
 
 
 def protobuf_request(depth=1, items=0):
@@ -291,7 +302,7 @@ async def test_checks_find_moved_and_damaged_files_and_missing_index_entries(sit
     assert (await site.md.check_files()).count == 0
     next(moved.rglob("*.gz")).write_bytes(gzip.compress(b"[]"))
     assert "is damaged" in (await site.md.check_files()).faults[0]
-    (entry,) = await site.md.store.range(site.md.keys.trace_terms).all()
+    entry, _ = await site.md.store.range(site.md.keys.trace_terms).all()
     await site.md.store.delete(entry.key)
     assert (await check(site.md.store)).faults == [f"{entry.key!r} is missing"]
     await site.md.store.put(entry.key, entry.value)
@@ -303,9 +314,9 @@ async def test_a_backup_restores_whole_traces_into_another_root(site, tmp_path):
 
     await log_with_attachment(site.other, ONE)
     (original,) = await read_all(site.md)
-    await site.md.backup(tmp_path / "backup", artifacts=site.root)
+    await backup(site.md, tmp_path / "backup", artifacts=site.root)
     site.root.rename(tmp_path / "lost")
     restored = AsyncMetadata(site.md.store, prefix="restored/")
-    await restored.restore(tmp_path / "backup", artifacts=tmp_path / "new")
+    await restore(restored, tmp_path / "backup", artifacts=tmp_path / "new")
     assert await read_all(restored) == [original]
     assert (original.files, len(files(tmp_path / "new"))) == ({"attachments/image": b"pixels"}, 2)

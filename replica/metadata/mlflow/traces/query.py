@@ -30,6 +30,7 @@ from replica.metadata.traces.records import TIME_MS_MAX, is_indexed, term
 TIME: Final = Field(ATTRIBUTE, "timestamp_ms")
 ID: Final = Field(ATTRIBUTE, "request_id")
 DEFAULT_ORDER: Final = [Order(TIME, descending=True), Order(ID)]
+LONGEST_FIRST: Final = [Order(Field(ATTRIBUTE, "execution_time_ms"), descending=True), *DEFAULT_ORDER]
 
 _RUN: Final = Field(ATTRIBUTE, "run_id")
 _PROMPT: Final = Field(ATTRIBUTE, "prompt")

@@ -1,4 +1,4 @@
-"""`TraceSearch`: finds traces. In the order of time it stops when the page is full; in any other it reads all."""
+"""`TraceSearch`: finds traces. In the order of an index it stops when the page is full; in any other it reads all."""
 
 from __future__ import annotations
 
@@ -22,11 +22,26 @@ from replica.metadata.mlflow.paging import (
     sort_items,
     validate_max_results,
 )
-from replica.metadata.mlflow.traces.query import DEFAULT_ORDER, GRAMMAR, TIME, TraceFilter, getter, parse_orders
+from replica.metadata.mlflow.traces.query import (
+    DEFAULT_ORDER,
+    GRAMMAR,
+    LONGEST_FIRST,
+    TIME,
+    TraceFilter,
+    getter,
+    parse_orders,
+)
 from replica.metadata.mlflow.validation import validate_count
 from replica.metadata.traces.files import UPLOADED_SPANS, merge_spans
 from replica.metadata.traces.model import SESSION, SIZE_STATS, Span, TraceRecord, parse_json
-from replica.metadata.traces.records import OVERFLOW, PAGE_RECORDS, SESSION_ASSESSED, TIME_MS_MAX, position
+from replica.metadata.traces.records import (
+    OVERFLOW,
+    PAGE_RECORDS,
+    SESSION_ASSESSED,
+    TIME_MS_MAX,
+    duration_rank,
+    position,
+)
 from replica.metadata.traces.store import TraceStore, map_concurrently, split_by_size
 
 PAGE_TRACES_MAX: Final = 500
@@ -83,6 +98,11 @@ class TraceSearch:
         bounds = _resume(wanted, orders, token) if token and by_time else _bounds(wanted)
         experiments, revision = await self.locate(experiment_ids)
         keys = [_sort_key(order, experiments) for order in orders]
+        if orders == LONGEST_FIRST and not source:
+            records, token = paginate(
+                await self._longest(experiments, revision, max_results, token), keys, max_results, token
+            )
+            return [(experiments[record.experiment], record) for record in records], token
         size = min(max(max_results + 2, 64 if source else 0), PAGE_RECORDS) if by_time else PAGE_RECORDS
         reverse = by_time and not orders[0].descending
         best: list[TraceRecord] = []
@@ -112,6 +132,19 @@ class TraceSearch:
         for group in split_by_size(records):
             for pair in zip(group, await map_concurrently(self.spans, group), strict=True):
                 yield pair
+
+    async def _longest(
+        self, experiments: Mapping[int, str], revision: int, count: int, token: str | None
+    ) -> list[TraceRecord]:
+        """Return more than ``count`` traces of each experiment from its index of durations, if it has so many."""
+        match decode_token(token, len(LONGEST_FIRST)) if token else None:
+            case [int() | None as duration_ms, int(time_ms), str(trace_id)]:
+                first = duration_rank(duration_ms) + position(time_ms, trace_id)
+            case _:
+                first = b""
+        scans = [self._table.scan_longest(experiment, first, revision, count + 2) for experiment in experiments]
+        pages = await map_concurrently(lambda scan: anext(scan, list[TraceRecord]()), scans)
+        return [record for page in pages for record in page]
 
     async def _streams(
         self,

@@ -15,7 +15,7 @@ from opentelemetry.sdk.trace.export import BatchSpanProcessor
 failures = []
 handler = logging.Handler(logging.WARNING)
 handler.emit = lambda record: failures.append(record.getMessage())
-logging.getLogger("mlflow.tracing").addHandler(handler)  # the client only logs what it fails to export
+logging.getLogger("mlflow.tracing.export").addHandler(handler)  # the client only logs what it fails to export
 
 experiment = mlflow.set_experiment("tracing").experiment_id
 mlflow.genai.register_prompt("greeting", "Hello {{name}}")
