@@ -87,7 +87,7 @@ class Server:
 def documented(message):
     """Remove the differences that docs/reference/mlflow.md lists from one message."""
     message.pop("workspace", None)
-    if message.get("value") in {sys.float_info.max, -sys.float_info.max}:
+    if isinstance(message.get("value"), float) and abs(message["value"]) == sys.float_info.max:
         message["value"] = "Infinity" if message["value"] > 0 else "-Infinity"
     if message.get("key") == "mlflow.log-model.history":
         message["value"] = [sorted(each.items()) for each in json.loads(message["value"])]

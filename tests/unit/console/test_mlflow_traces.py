@@ -113,7 +113,8 @@ async def test_an_assessment_is_created_once_and_counts_until_it_is_overridden(s
     for identity in (ONE, TWO):
         await site.other.start(identity, trace_metadata=session)
     request = {"assessment": feedback("stars", 2, metadata=session)}
-    assert (first := await site.other.post(path, request)) == await site.near.post(path, request)
+    first = await site.other.post(path, request)
+    assert first == await site.near.post(path, request)
     assert await site.other.search("feedback.stars = 2") == [ONE, TWO]
     override = feedback("stars", 5, overrides=first["assessment"]["assessment_id"], assessment_id="a-2")
     await site.other.post(path, {"assessment": override})
