@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
-from tempfile import NamedTemporaryFile
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -17,6 +16,7 @@ from replica.cli.connection import connection_options, open_store
 from replica.cli.exit_status import EXIT_STATUS_HELP, USAGE, exit_on_error, fail
 from replica.cli.local_store import require_local_store, with_local_default
 from replica.output import json_text, printable
+from replica.scratch_files import scratch_file
 
 if TYPE_CHECKING:
     from replica.backup.summary import BackupSummary, Destination
@@ -98,7 +98,7 @@ def backup_input(file: str, scratch: Path | None = None) -> Iterator[Path]:
         return
     with ExitStack() as resources:
         try:
-            copy = resources.enter_context(NamedTemporaryFile(prefix=".synod-input-", dir=scratch))
+            copy = resources.enter_context(scratch_file(prefix=".synod-input-", dir=scratch))
             shutil.copyfileobj(resources.enter_context(click.open_file(file, "rb")), copy)
             copy.flush()
         except OSError as error:

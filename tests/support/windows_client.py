@@ -64,6 +64,9 @@ def tour():
     if sys.platform == "win32":
         subprocess.run([sys.executable, "-c", KILLED], check=True)
         assert "FAILED" in command("md", "sync")
+    with synod.start_run(key="job") as run:
+        run.log_model("my model", name="model", background=True)
+    assert (synod.download("model@3") / "part/weights").read_bytes() == content
     assert not os.listdir("home/spool")
     assert "value" in command("get", "key")
     for line in [

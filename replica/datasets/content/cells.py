@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import stat
-import tempfile
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -20,6 +19,7 @@ from replica.datasets.content.formats import SUFFIXES, TableFile, suffix_of
 from replica.datasets.content.options import ReadOptions, Warn
 from replica.datasets.content.sources import Source, file_name
 from replica.datasets.content.workbooks import Sheet
+from replica.scratch_files import scratch_file
 
 
 def read_cells(location: str, options: ReadOptions, warn: Warn, cells_max: int) -> tuple[list[str], list[list[str]]]:
@@ -77,7 +77,7 @@ def _local_copy(source: Source) -> Iterator[str]:
     if source.path is not None and stat.S_ISREG(os.stat(source.path).st_mode):
         yield source.path
         return
-    with tempfile.NamedTemporaryFile(prefix="synod-") as copy:
+    with scratch_file(prefix="synod-") as copy:
         copy.writelines(source.stream())
         copy.flush()
         yield copy.name

@@ -31,6 +31,7 @@ from replica.metadata.arguments import as_text, path_to_text
 from replica.metadata.assets.stored_files import SHA256, StorageOptions, hash_file
 from replica.metadata.errors import InvalidValue
 from replica.metadata.storage.addresses import root_uri
+from replica.scratch_files import scratch_file
 
 T = TypeVar("T")
 

@@ -20,9 +20,7 @@ def test_the_client_tracks_a_training_and_runs_commands_without_posix(tmp_path):
     with synod.connect(url, timeout_s=TIMEOUT_S) as store:
         store.get("key")
         address, token = LocalPort(url, PortOptions()).address()
-        environment = {
-            name: value for name, value in os.environ.items() if not name.startswith(("SYNOD", "PYTHONPATH"))
-        }
+        environment = {name: value for name, value in os.environ.items() if not name.startswith("SYNOD_")}
         environment |= {"SYNOD_ENDPOINTS": address, "SYNOD_TOKEN": token, "SYNOD_HOME": "home", "SYNOD_DATA_CACHE": "c"}
         command = [os.environ.get("WINDOWS_PYTHON", sys.executable), "-P", windows_client.__file__]
         tour = subprocess.run(command, cwd=tmp_path, env=environment, input=b"", capture_output=True, check=False)
