@@ -11,8 +11,8 @@ from typing import IO
 
 
 @contextmanager
-def scratch_file(*, prefix: str = "synod-", dir: str | os.PathLike[str] | None = None) -> Iterator[IO[bytes]]:
+def scratch_file(*, prefix: str = "synod-", directory: str | os.PathLike[str] | None = None) -> Iterator[IO[bytes]]:
     """Yield a new private file, and remove it afterwards."""
-    with ExitStack() as cleanup, tempfile.NamedTemporaryFile(prefix=prefix, dir=dir, delete=False) as file:
+    with ExitStack() as cleanup, tempfile.NamedTemporaryFile(prefix=prefix, dir=directory, delete=False) as file:
         cleanup.callback(Path(file.name).unlink, missing_ok=True)
         yield file

@@ -98,7 +98,7 @@ def backup_input(file: str, scratch: Path | None = None) -> Iterator[Path]:
         return
     with ExitStack() as resources:
         try:
-            copy = resources.enter_context(scratch_file(prefix=".synod-input-", dir=scratch))
+            copy = resources.enter_context(scratch_file(prefix=".synod-input-", directory=scratch))
             shutil.copyfileobj(resources.enter_context(click.open_file(file, "rb")), copy)
             copy.flush()
         except OSError as error:
