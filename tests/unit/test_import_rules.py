@@ -124,6 +124,9 @@ def test_the_metadata_store_is_written_against_the_client_alone():
         "replica.passwords",
         "replica.platforms",
         "replica.atomic_files",
+        "replica.file_locks",
+        "replica.ownership",
+        "replica.scratch_files",
     )
     for path in sorted((ROOT / "replica/metadata").rglob("*.py")):
         # These use the package that reads and writes data; the port of the local store names the client's frames.

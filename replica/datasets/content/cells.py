@@ -77,7 +77,7 @@ def _local_copy(source: Source) -> Iterator[str]:
     if source.path is not None and stat.S_ISREG(os.stat(source.path).st_mode):
         yield source.path
         return
-    with scratch_file(prefix="synod-") as copy:
+    with scratch_file() as copy:
         copy.writelines(source.stream())
         copy.flush()
         yield copy.name

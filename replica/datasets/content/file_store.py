@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import hashlib
 import os
-import tempfile
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import BinaryIO, Final
+from typing import Final
 
 from replica.atomic_files import AtomicFile
 from replica.datasets.content.digests import ProgressMeter, digest_file, for_each, matches, metered
@@ -15,6 +14,7 @@ from replica.datasets.content.errors import Changed, ContentError, NoData, Write
 from replica.datasets.content.listing import RESERVED_PREFIX
 from replica.datasets.content.manifest import File, Manifest
 from replica.datasets.content.sources import Source, is_web
+from replica.scratch_files import scratch_file
 
 MKDIR_ATTEMPTS: Final = 8
 
@@ -148,13 +148,6 @@ def set_executable(path: str | os.PathLike[str], *, executable: bool) -> None:
         mode = os.stat(path).st_mode & 0o777
         if bool(mode & 0o100) != executable:
             os.chmod(path, mode | (mode & 0o444) >> 2 if executable else mode & 0o666)
-
-
-@contextmanager
-def scratch_file() -> Iterator[BinaryIO]:
-    """Yield a temporary file that can be opened again by its name, which a `NamedTemporaryFile` cannot on Windows."""
-    with tempfile.TemporaryDirectory(prefix="synod-") as directory, open(os.path.join(directory, "file"), "wb") as file:
-        yield file
 
 
 def store_manifest(manifest: Manifest, directory: Source) -> Manifest:

@@ -23,7 +23,7 @@ import msgspec
 from replica.atomic_files import flush_path
 from replica.datasets.content.digests import ProgressMeter
 from replica.datasets.content.errors import Changed, ContentError, NoData
-from replica.datasets.content.file_store import scratch_file, store_file, write_errors
+from replica.datasets.content.file_store import store_file, write_errors
 from replica.datasets.content.listing import list_files
 from replica.datasets.content.manifest import File
 from replica.datasets.content.sources import Source, is_web
