@@ -9,7 +9,7 @@ from pathlib import Path
 
 POSIX_ONLY = {
     os: "fork register_at_fork pread pwrite fchmod fchown chown getuid geteuid getgid fdatasync posix_fadvise uname "
-    "statvfs sysconf confstr killpg getloadavg major minor O_NOFOLLOW O_CLOEXEC O_DIRECTORY",
+    "sysconf confstr killpg getloadavg major minor O_NOFOLLOW O_CLOEXEC O_DIRECTORY",
     signal: "SIGHUP SIGKILL SIGUSR1 SIGPIPE SIGALRM SIGQUIT pthread_sigmask",
 }
 
