@@ -20,7 +20,7 @@ from typing import Annotated, Final, TypeAlias, TypeVar
 
 import msgspec
 
-from replica.atomic_files import flush_path
+from replica.atomic_files import flush_directory
 from replica.datasets.content.digests import ProgressMeter
 from replica.datasets.content.errors import Changed, ContentError, NoData
 from replica.datasets.content.file_store import store_file, write_errors
@@ -218,7 +218,7 @@ def _make_directories(path: str) -> None:
     if not os.path.isdir(path):
         _make_directories(parent := os.path.dirname(path))
         os.makedirs(path, exist_ok=True)
-        flush_path(parent)
+        flush_directory(parent)
 
 
 def _read(file: Source) -> bytes:
