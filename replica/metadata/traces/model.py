@@ -28,6 +28,9 @@ FINALIZED: Final = "mlflow.trace.infoFinalized"
 DEPTH_MAX: Final = 100
 """Nesting levels of a JSON value in a span or an assessment."""
 
+ITEMS_MAX: Final = 1_000_000
+"""Commas and opening brackets of JSON text that is decoded. Each item takes far more memory than text."""
+
 
 class Assessment(msgspec.Struct, kw_only=True, omit_defaults=True):
     """Feedback on a trace, its expected result, or its reference to an issue."""
@@ -148,8 +151,10 @@ class TraceRecord(msgspec.Struct, omit_defaults=True):
 
 
 def parse_json(text: Any) -> Any:
-    """Decode JSON text. Anything else, and what is nested beyond `DEPTH_MAX`, is returned as it is."""
+    """Decode JSON text. Anything else, and what exceeds `DEPTH_MAX` or `ITEMS_MAX`, is returned as it is."""
     if not isinstance(text, str):
+        return text
+    if len(text) > ITEMS_MAX and not text.startswith('"') and sum(map(text.count, ",[{")) > ITEMS_MAX:
         return text
     try:
         value = msgspec.json.decode(text)

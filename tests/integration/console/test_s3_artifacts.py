@@ -9,6 +9,7 @@ import pytest
 from replica.client import connect_async
 from replica.console import Settings, create_app
 from tests.support.s3 import BUCKET, s3_client, s3_server
+from tests.support.traces import TraceClient, span, trace_id
 
 pytestmark = [pytest.mark.peers, pytest.mark.timeout(600)]
 
@@ -56,3 +57,17 @@ async def test_a_name_that_is_both_an_object_and_a_prefix_is_listed(proxy, s3_ur
         for key in ("run/model", "run/model/weights"):
             s3.put_object(Bucket=BUCKET, Key=f"team/{key}", Body=b"x")
     assert {each["path"] for each in (await proxy.get(f"{PROXY}?path=run")).json()["files"]} == {"model"}
+
+
+async def test_spans_are_written_read_and_removed(proxy, s3_url):
+    def span_files():
+        with closing(s3_client(s3_url)) as s3:
+            listing = s3.list_objects_v2(Bucket="models", Prefix="team/stores/").get("Contents", [])
+        return [each["Key"] for each in listing if each["Key"].endswith(".json.gz")]
+
+    client, identity = TraceClient(proxy), trace_id(1)
+    for number in (1, 2, 2):
+        (await client.export(span(identity, number))).raise_for_status()
+    assert len((await client.get(identity))["spans"]) == len(span_files()) == 2
+    await client.post("traces/delete-traces", {"experiment_id": "0", "request_ids": [identity]})
+    assert not span_files()

@@ -213,6 +213,9 @@ def test_both_servers_give_the_same_responses_about_traces(servers):
     differences, outcomes = [], Counter()
     for call in trace_calls(SEED, 16):
         theirs, ours = (comparable_trace(each.call(call)) for each in servers)
+        if call.path.endswith("3.0/mlflow/traces"):  # if spans came first, MLflow stores a new tag but omits it here
+            for (page,) in (theirs, ours):
+                page["trace"]["trace_info"]["tags"].pop("myKey", None)
         outcomes["error" if isinstance(theirs, dict) else "content" if any(theirs) else "empty"] += 1
         if difference := first_difference(theirs, ours):
             differences.append(f"{call.method} {call.path} {str(call.request)[:300]}\n    {difference}")

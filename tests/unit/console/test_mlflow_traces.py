@@ -123,6 +123,22 @@ async def test_an_assessment_is_created_once_and_counts_until_it_is_overridden(s
     assert await site.other.search("feedback.stars < 3") == [ONE, TWO]
 
 
+async def test_metrics_are_grouped_by_time_and_dimension(site):
+    for number, time_ms in enumerate((1000, 1500, 2000), start=1):
+        await site.other.export(span(trace_id(number), 1, time_ms))
+        await site.other.start(trace_id(number), time_ms, execution_duration=f"{number}s", assessments=[feedback()])
+    request = {"experiment_ids": [site.experiment], "time_interval_seconds": 1}
+    request["aggregations"] = [{"aggregation_type": "PERCENTILE", "percentile_value": 25}]
+    for view, metric, dimension, expected in [
+        ("TRACES", "latency", "trace_status", [1250, 3000]),
+        ("SPANS", "latency", "span_name", [4, 4]),
+        ("ASSESSMENTS", "assessment_value", "assessment_name", [1, 1]),
+    ]:
+        request |= {"view_type": view, "metric_name": metric, "dimensions": [dimension]}
+        points = (await site.other.post("traces/metrics", request))["data_points"]
+        assert [point["values"]["P25.0"] for point in points] == expected
+
+
 async def fill(site, infos):
     table = TraceTable(site.md.backend.db)
     store = await site.md.backend.files.identity.ensure()
@@ -186,6 +202,7 @@ async def test_finding_the_newest_reads_no_more_among_ten_times_the_traces(site,
 def protobuf_request(depth=1, items=0):
     request = ExportTraceServiceRequest()
     message = request.resource_spans.add().scope_spans.add().spans.add(trace_id=b"t" * 16, span_id=b"s" * 8)
+    message.kind, message.flags, message.start_time_unix_nano = 2, 1, 1  # one of each wire type
     value = message.attributes.add(key="k").value
     for _ in range(depth):
         value = value.array_value.values.add()
@@ -222,7 +239,15 @@ async def test_otlp_is_accepted_in_each_encoding_and_refused_beyond_its_limits(s
     assert len(files(site.root)) == 1
 
 
-def test_a_damaged_otlp_request_is_decoded_or_rejected():
+def test_a_flood_of_empty_messages_is_refused_before_it_is_parsed(monkeypatch):
+    monkeypatch.setattr(otlp_codec, "VALUES_MAX", 10_000)
+    with pytest.raises(MlflowError, match="at most 10,000 values"):
+        otlp_codec.decode_request(b"\n\0" * 1_000_000 + b"which the parser would reject", is_json=False)
+
+
+def test_a_damaged_otlp_request_is_decoded_or_rejected(monkeypatch):
+    monkeypatch.setattr(otlp_codec, "UNCOUNTED_BYTES_MAX", 0)
+    assert otlp_codec.decode_request(protobuf_request(3, 200), is_json=False)
     rng, decoded = random.Random(1), 0
     text = json.dumps(export_request(span(ONE, attributes={"a": "[1]", "b": 2}), resource={"c": 1.5})).encode()
     for original, is_json in [(protobuf_request(3, 2), False), (text, True)] * 500:

@@ -22,8 +22,14 @@ from replica.metadata.traces.model import Span, SpanEvent, SpanLink, SpanStatus,
 
 SPANS_MAX: Final = 10_000
 
-VALUES_MAX: Final = 1_000_000
+MESSAGE_DEPTH_MAX: Final = 100
+"""The limit of the parsers of Protocol Buffers."""
+
+VALUES_MAX: Final = 500_000
 """Attributes, their items, events and links of one request. Each may take two bytes in it, and a hundred in memory."""
+
+UNCOUNTED_BYTES_MAX: Final = 1 << 19
+"""The fields of a larger request are counted before it is parsed, because the parser has no limit on its memory."""
 
 TAG_CHARACTERS_MAX: Final = 32 << 20
 """Of the resource attributes of one request, counted once for each trace that gets them as tags."""
@@ -43,6 +49,8 @@ def decode_request(body: bytes, *, is_json: bool) -> list[SpanGroup]:
         if is_json:
             json_format.ParseDict(_with_base64_ids(msgspec.json.decode(body)), request, ignore_unknown_fields=True)
         else:
+            if len(body) > UNCOUNTED_BYTES_MAX:
+                _count_fields(body, request.DESCRIPTOR)
             request.ParseFromString(body)
     except (DecodeError, json_format.Error, ValueError, TypeError, AttributeError, OverflowError, RecursionError):
         raise invalid("The body is not valid OTLP, or nests more than 100 messages. Nothing was stored.") from None
@@ -55,6 +63,45 @@ def encode_response(rejected_spans: int, reason: str, *, is_json: bool) -> bytes
     if rejected_spans:
         response.partial_success.rejected_spans, response.partial_success.error_message = rejected_spans, reason
     return json_format.MessageToJson(response).encode() if is_json else response.SerializeToString()
+
+
+def _count_fields(body: bytes, descriptor: Any) -> None:
+    """Walk the wire format without building anything. Raises `MlflowError` beyond a limit, and `ValueError`."""
+    enclosing, offset, items = [(len(body), descriptor)], 0, 0
+    for _ in range(6 * VALUES_MAX):
+        while enclosing and offset == enclosing[-1][0]:
+            enclosing.pop()
+        if not enclosing:
+            return
+        tag, offset = _read_varint(body, offset)
+        match tag & 7:
+            case 0:
+                _, offset = _read_varint(body, offset)
+            case 1 | 5 as wire_type:
+                offset += 8 if wire_type == 1 else 4
+            case 2:
+                size, offset = _read_varint(body, offset)
+                field = enclosing[-1][1].fields_by_number.get(tag >> 3)
+                if field is None or field.message_type is None:
+                    offset += size
+                elif (items := items + (not field.name.endswith("value"))) > VALUES_MAX + 2 * SPANS_MAX:
+                    break
+                else:
+                    enclosing.append((offset + size, field.message_type))
+            case _:
+                raise ValueError("OTLP has no groups")
+        if offset > enclosing[-1][0] or len(enclosing) > MESSAGE_DEPTH_MAX + 1:
+            raise ValueError("a field is too long or too deep")
+    raise _too_many("values", VALUES_MAX)
+
+
+def _read_varint(body: bytes, offset: int) -> tuple[int, int]:
+    number = 0
+    for index, byte in enumerate(body[offset : offset + 10]):
+        number |= (byte & 127) << 7 * index
+        if byte < 128:
+            return number, offset + index + 1
+    raise ValueError("an integer does not end")
 
 
 def _with_base64_ids(request: Any) -> Any:
@@ -114,7 +161,7 @@ class _Decoder:
             start_time_unix_nano=message.start_time_unix_nano,
             end_time_unix_nano=message.end_time_unix_nano or None,
             events=[SpanEvent(each.name, each.time_unix_nano, self._plain(each)) for each in message.events],
-            status=SpanStatus(_STATUSES.get(message.status.code, _STATUSES[0]), message.status.message),
+            status=SpanStatus(_STATUSES.get(message.status.code, "STATUS_CODE_UNSET"), message.status.message),
             attributes=attributes,
             links=[
                 SpanLink(f"tr-{each.trace_id.hex()}", each.span_id.hex(), self._plain(each) or None)

@@ -57,7 +57,6 @@ class MetricQuery(msgspec.Struct):
 class _View(NamedTuple):
     """Functions of a trace, a span or an assessment. One that returns None leaves the row out."""
 
-    time_ms: Callable[[Any], int]
     metrics: Mapping[str, Callable[[Any], Any]]
     dimensions: Mapping[str, Callable[[Any], Any]]
 
@@ -78,7 +77,6 @@ def _score(assessment: Assessment) -> float | None:
 
 _VIEWS: Final = {
     "TRACES": _View(
-        lambda info: info.time_ms,
         {
             "trace_count": lambda _: 1,
             "session_count": lambda info: info.metadata.get(SESSION),
@@ -92,7 +90,6 @@ _VIEWS: Final = {
         },
     ),
     "SPANS": _View(
-        lambda span: span.start_time_unix_nano // 1_000_000,
         {
             "span_count": lambda _: 1,
             "latency": _span_latency_ms,
@@ -110,7 +107,6 @@ _VIEWS: Final = {
         },
     ),
     "ASSESSMENTS": _View(
-        lambda assessment: assessment.create_time_ms,
         {"assessment_count": lambda _: 1, "assessment_value": _score},
         {"assessment_name": lambda each: each.name, "assessment_value": lambda each: json.dumps(each.value)},
     ),
@@ -133,11 +129,11 @@ async def query_metrics(search: TraceSearch, query: MetricQuery) -> tuple[list[d
     groups: dict[tuple[str, ...], list[Any]] = defaultdict(list)
     if is_count and not query.dimensions and not interval_ms:
         groups[()] = []
-    async for row in _rows(search, query, kind):
+    async for time_ms, row in _rows(search, query, kind):
         labels = [view.dimensions[name](row) for name in query.dimensions]
         if (value := view.metrics[query.metric_name](row)) is not None and None not in labels:
             if interval_ms:
-                bucket_ms = max(0, min(view.time_ms(row), TIME_MS_MAX)) // interval_ms * interval_ms
+                bucket_ms = max(0, min(time_ms, TIME_MS_MAX)) // interval_ms * interval_ms
                 labels.insert(0, (_EPOCH + timedelta(milliseconds=bucket_ms)).isoformat())
             groups[tuple(map(str, labels))].append(value)
     names = ["time_bucket", *query.dimensions] if interval_ms else query.dimensions
@@ -178,7 +174,8 @@ def _npmi(both: float, left: float, right: float, total: float) -> float:
     return math.log(both * total / (left * right)) / math.log(total / both)
 
 
-async def _rows(search: TraceSearch, query: MetricQuery, kind: str) -> AsyncIterator[Any]:
+async def _rows(search: TraceSearch, query: MetricQuery, kind: str) -> AsyncIterator[tuple[int, Any]]:
+    """Yield each row with its time. That of an assessment is its trace's."""
     source = " AND ".join(re.sub(r"^\s*trace\.(?=(tag|metadata)\.)", "", each) for each in query.filters)
     conditions = parse_filter(source, _GRAMMAR)
     own_entity = kind.lower().removesuffix("s")
@@ -193,15 +190,15 @@ async def _rows(search: TraceSearch, query: MetricQuery, kind: str) -> AsyncIter
     async for page in search.matching(experiments, wanted, revision):
         if kind == "TRACES":
             for record in page:
-                yield record.info
+                yield record.info.time_ms, record.info
         elif kind == "SPANS":
             async for _, spans in search.with_spans(page):
                 for span in filter(span_filter.matches_span, spans):
-                    yield span
+                    yield span.start_time_unix_nano // 1_000_000, span
         else:
-            for each in (each for record in page for each in record.info.assessments if each.valid):
-                if all(test(each.name if key == "name" else each.kind) for key, test in tests):
-                    yield each
+            for info, each in ((record.info, each) for record in page for each in record.info.assessments):
+                if each.valid and all(test(each.name if key == "name" else each.kind) for key, test in tests):
+                    yield info.time_ms, each
 
 
 def _aggregator(aggregation: Aggregation) -> tuple[str, Callable[[list[Any]], float]]:
