@@ -20,6 +20,7 @@ from replica.datasets.content.manifest import MANIFEST, Manifest
 from replica.datasets.content.sources import Source, is_web
 from replica.metadata.model import LOGGED_MODEL_TYPE, RESERVED, RUN_TYPE, Artifact
 from replica.metadata.storage.file_paths import parse_path, to_location
+from replica.platforms import native_path
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -69,7 +70,7 @@ def require_inside(root: str, file: Source) -> Source:
     if file.path is None:
         if is_chained(root) and "::" in file.uri.removeprefix(root):
             raise UnsafeName(f"{file.uri} contains '::', which fsspec takes for a second location")
-    elif not os.path.realpath(file.path).startswith(os.path.join(os.path.realpath(to_location(root)), "")):
+    elif not os.path.realpath(file.path).startswith(os.path.join(os.path.realpath(native_path(to_location(root))), "")):
         raise UnsafeName(f"a symbolic link leads from {file.path} out of {to_location(root)}")
     return file
 
