@@ -22,7 +22,7 @@ _MICRO: Final = "python -m bench.micro."
 _METADATA: Final = f"{_MICRO}micro_metadata"
 _OWN_SUITE: Final = "bench/figures/suite.toml"
 _ONCE: Final = "--repetitions 1 --seconds 0.5"
-_SHORT: Final = "--repetitions 1 --scale 0.3"
+_SHORT: Final = "--repetitions 1 --scale 0.5"
 
 
 def _suite(suite: str, *experiments: str) -> str:
@@ -38,10 +38,10 @@ def _mlflow(name: str, estimate_s: int, arguments: str, trial: str = "--runs 50"
 def _advice(workload: str, topology: str, *protocols: str) -> Measurement:
     command = (
         f"synod advise --for metadata --workload {workload} --topology {topology} --protocol {','.join(protocols)} "
-        f"--measure --top {len(protocols)} --seconds 8 --repetitions 1 --survive-regions 0 --driver process "
+        f"--measure --top {len(protocols)} --seconds 5 --repetitions 2 --survive-regions 0 --driver process "
         "--into DIR --json"
     )
-    return Measurement(f"{workload}-{topology}", 20 * len(protocols), command, "--top 1 --seconds 3")
+    return Measurement(f"{workload}-{topology}", 27 * len(protocols), command, "--top 1 --seconds 3")
 
 
 PLAN: Final = (
@@ -63,7 +63,7 @@ PLAN: Final = (
         "calibration", 60, "synod model calibrate --passes 2 --out DIR/calibration.json", "--passes 1 --seconds 0.1"
     ),
     Measurement("regions", 130, _suite("wan", "wan5") + " --repetitions 1 --seconds 8", "--scale 0.3 --seconds 2"),
-    _advice("team", "wan3", "multipaxos", "bodega", "mencius", "craq"),
+    _advice("team", "wan3", "multipaxos", "bodega", "mencius"),
     _advice("serving", "wan3", "multipaxos", "bodega"),
     _advice("team", "offices", "multipaxos", "bodega"),
     _mlflow("run-table", 110, "runs --runs 10000 --repetitions 3"),

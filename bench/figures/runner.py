@@ -108,7 +108,7 @@ class Runner(msgspec.Struct, frozen=True, kw_only=True):
                 env=environment,
                 stdout=stdout,
                 stderr=stderr,
-                process_group=0,
+                start_new_session=True,
                 stdin=subprocess.DEVNULL,
             ) as process,
         ):
