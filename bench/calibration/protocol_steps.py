@@ -208,12 +208,16 @@ class _Cluster:
             for name, replica in self.replicas.items():
                 if replica.coordinator.status().accepting:
                     return name
-            deadlines = [replica.coordinator.next_deadline() for replica in self.replicas.values()]
-            self.now = max(self.now + 1e-4, min((at for at in deadlines if at is not None), default=ELECTION_S))
-            for replica in self.replicas.values():
-                self._step(replica, ())
-            self.deliver_all()
+            self.fire_timers()
         raise ModelError("protocol: no replica accepts proposals")
+
+    def fire_timers(self) -> None:
+        """Advance time to the next deadline, and step every replica."""
+        deadlines = [replica.coordinator.next_deadline() for replica in self.replicas.values()]
+        self.now = max(self.now + 1e-4, min((at for at in deadlines if at is not None), default=ELECTION_S))
+        for replica in self.replicas.values():
+            self._step(replica, ())
+        self.deliver_all()
 
     def propose(self, name: int, commands: tuple[Command, ...]) -> None:
         """Propose ``commands`` in one step and run until they are decided. No timer fires."""
@@ -264,6 +268,8 @@ def measure_steps(
 
     for iteration in range(warm):
         cluster.propose(leader, commands(iteration))
+        while cluster.replicas[leader].done < (iteration + 1) * commands_per_step and cluster.now < ELECTION_S:
+            cluster.fire_timers()  # a hierarchical protocol accepts proposals before its master is elected
     for each in cluster.replicas.values():
         each.spent_ns = each.groups = 0
     cluster.messages = 0

@@ -21,6 +21,9 @@ class Measurement(NamedTuple):
 _MICRO: Final = "python -m bench.micro."
 _METADATA: Final = f"{_MICRO}micro_metadata"
 _OWN_SUITE: Final = "bench/figures/suite.toml"
+_MODELLED: Final = " ".join(
+    f"--protocol {name}" for name in ("null", "multipaxos", "fpaxos", "raft", "epaxos", "wpaxos", "abd")
+)
 _ONCE: Final = "--repetitions 1 --seconds 0.5"
 _SHORT: Final = "--repetitions 1 --scale 0.5"
 
@@ -60,16 +63,19 @@ PLAN: Final = (
         "keys", 60, f"{_MICRO}scale --keys 1000000 --only memory restart replace backup disk --json", "--keys 2000"
     ),
     Measurement(
-        "calibration", 60, "synod model calibrate --passes 2 --out DIR/calibration.json", "--passes 1 --seconds 0.1"
+        "calibration",
+        60,
+        f"synod model calibrate --passes 2 {_MODELLED} --out DIR/calibration.json",
+        "--passes 1 --seconds 0.1",
     ),
     Measurement("regions", 130, _suite("wan", "wan5") + " --repetitions 1 --seconds 8", "--scale 0.3 --seconds 2"),
     _advice("team", "wan3", "multipaxos", "bodega", "mencius"),
     _advice("serving", "wan3", "multipaxos", "bodega"),
     _advice("team", "offices", "multipaxos", "bodega"),
-    _mlflow("run-table", 110, "runs --runs 10000 --repetitions 3"),
+    _mlflow("run-table", 130, "runs --runs 10000 --repetitions 2"),
     _mlflow("traces", 90, "traces --traces 2000 --repetitions 5", "--traces 100"),
     Measurement("tls", 50, f"{_MICRO}micro_tls --tokens --seconds 1.5 --repetitions 6 --json", _ONCE),
-    Measurement("authorization", 20, f"{_MICRO}micro_auth --json", "--pairs 8"),
+    Measurement("authorization", 35, f"{_MICRO}micro_auth --json", "--pairs 8"),
     Measurement(
         "watches", 60, f"{_MICRO}micro_watch --seconds 2 --repetitions 4 --json", f"{_ONCE} --watchers 20 --leases 100"
     ),
@@ -88,7 +94,9 @@ PLAN: Final = (
         ("PostgreSQL",),
     ),
     Measurement("point-rate", 25, f"{_METADATA} append --seconds 3 --json", "--seconds 0.2"),
-    Measurement("point-size", 80, f"{_METADATA} slow --replicas 1 --calls native log-batch --json", "--steps 20"),
+    Measurement(
+        "point-size", 55, f"{_METADATA} slow --replicas 1 --steps 3000 --calls native log-batch --json", "--steps 20"
+    ),
     Measurement("long-curves", 35, f"{_METADATA} many --replicas 1 --points 4000000 --json", "--points 4000"),
     Measurement(
         "lineage", 90, f"{_METADATA} scale --artifacts 50000 --edges 500000 --json", "--artifacts 300 --edges 900"

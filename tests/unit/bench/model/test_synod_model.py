@@ -268,6 +268,11 @@ def test_messages_per_step_match_the_protocol_table(protocol, replicas, messages
     assert cost.leading_us > 0
 
 
+@pytest.mark.parametrize("protocol", ["vpaxos", "wankeeper"])
+def test_protocols_with_a_master_can_be_calibrated(protocol):
+    assert measure_steps(protocol, 3, iterations=20).writes >= 3
+
+
 def test_commands_proposed_in_one_step_share_messages():
     alone = measure_steps("multipaxos", 3, iterations=40)
     together = measure_steps("multipaxos", 3, commands_per_step=16, iterations=40)
