@@ -66,7 +66,12 @@ def store_file(
         if present:
             meter.add(file.size)
         elif target.path is not None:
-            write_chunks(target.path, metered(_stream_verified(origin, file), meter), fsync=fsync)
+            try:
+                write_chunks(target.path, metered(_stream_verified(origin, file), meter), fsync=fsync)
+            except (PermissionError, WriteFailed):
+                # Windows replaces no open file, and a concurrent copy of the same content may have come first.
+                if not (os.name == "nt" and os.path.exists(target.path) and matches(target, file)):
+                    raise
             if file.executable:
                 set_executable(target.path, executable=True)
         else:
