@@ -140,7 +140,7 @@ WRITES = {
     "POST upload-artifact": Sample(3, 18, RUN | {"path": "posted.txt"}),
     "POST /v1/traces": Sample(1, 6, export_request(span("$trace", 2))),
     f"POST {V3}traces": Sample(1, 6, summary("tr-$trace", "$experiment", state="ERROR")),
-    "POST traces": Sample(1, 5, EXPERIMENT),
+    "POST traces": Sample(1, 6, EXPERIMENT),
     "PATCH traces/{trace_id}": Sample(2, 8, TRACE | {"timestamp_ms": 2000}),
     "POST traces/link-to-run": Sample(1, 6, TRACES | RUN),
     "POST traces/link-prompts": Sample(1, 6, TRACE | {"prompt_versions": [VERSION]}),

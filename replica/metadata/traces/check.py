@@ -38,7 +38,7 @@ async def record_faults(db: Database, revision: int) -> AsyncIterator[str]:
 
 async def file_faults(db: Database, files: TraceFiles, revision: int, *, quick: bool) -> tuple[int, list[str]]:
     """Return the number of span files, and their faults. A ``quick`` check compares only sizes, of local files."""
-    if quick and not all(root.startswith(("/", "file:")) for root in files.roots):
+    if quick and not files.is_local:
         return 0, []
     table, batches = TraceTable(db), list[tuple[str, SpanBatch]]()
     async for page in db.scan_prefix(db.keys.traces, revision):

@@ -41,6 +41,10 @@ _NAME: Final = re.compile(r"[0-9a-f]{32}")
 _spans: Final = msgspec.json.Decoder(list[Span])
 
 
+class _UploadedSpans(msgspec.Struct):
+    spans: list[Span]
+
+
 def digest_of(content: bytes) -> str:
     """Return the digest of a batch's JSON."""
     return hashlib.sha256(content).hexdigest()[:32]
@@ -68,6 +72,7 @@ class TraceFiles:
     def __init__(self, roots: Iterable[str], prefix: str, storage_options: Mapping[str, Any] | None = None) -> None:
         self.roots = list(dict.fromkeys(map(root_uri, roots)))
         self._sources = [Source(root, storage_options) for root in self.roots]
+        self.is_local = all(source.path is not None for source in self._sources)
         self._tag, self._options = prefix_tag(prefix), storage_options
 
     def directory(self, store: str) -> str:
@@ -112,7 +117,7 @@ class TraceFiles:
                 raise ContentError(f"the span file {path} is damaged")
             spans[batch] = _spans.decode(content)
 
-        if self._sources[0].path is None:
+        if not self.is_local:
             for_each(read, batches, remote=True)
         else:
             for batch in batches:
@@ -124,6 +129,13 @@ class TraceFiles:
         for batch in batches:
             for file in self.stored(self.batch_path(batch)):
                 file.remove([""], lambda: None)
+
+    def read_uploaded_spans(self, record: TraceRecord) -> list[Span]:
+        """Return the spans that a client has uploaded as a file, if any."""
+        with suppress(NoData, ValueError, RecursionError):  # MLflow 2 has another format, which its client reads
+            content = self.read(f"{self.upload_directory(record)}/{UPLOADED_SPANS}")
+            return msgspec.json.decode(content, type=_UploadedSpans).spans
+        return []
 
     def read_uploads(self, record: TraceRecord) -> dict[str, bytes]:
         """Return the files that clients have uploaded for a trace, by name."""

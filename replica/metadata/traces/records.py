@@ -92,6 +92,10 @@ class TraceTable:
             raise InvalidValue(f"a trace id has 1 to {ID_BYTES_MAX} bytes, not {len(encoded)}")
         return self._keys.trace_ids + encoded
 
+    def record_key(self, experiment: int, info: TraceInfo) -> bytes:
+        """Return the key of a trace's record."""
+        return self._keys.traces + hexadecimal(experiment) + position(info.time_ms, info.trace_id)
+
     def links_key(self, trace_id: str) -> bytes:
         """Return the key of the runs that were linked to a trace before it arrived."""
         return self._keys.trace_links + trace_id.encode()
@@ -101,7 +105,7 @@ class TraceTable:
         info, experiment = record.info, hexadecimal(record.experiment)
         place = position(info.time_ms, info.trace_id)
         return {
-            self._keys.traces + experiment + place: msgspec.json.encode(record),
+            self.record_key(record.experiment, info): msgspec.json.encode(record),
             self.id_key(info.trace_id): experiment + place,
             self._keys.trace_terms + experiment + _DURATIONS + duration_rank(info.duration_ms) + place: b"",
             **{self._keys.trace_terms + experiment + each + place: b"" for each in _terms(info)},

@@ -141,6 +141,13 @@ class TraceStore:
                 record = current[0]  # its files were merged
         return []
 
+    async def spans_of_all(self, records: Sequence[TraceRecord]) -> list[list[Span]]:
+        """Like `spans`, for several traces. Local files are read by one thread, and remote ones concurrently."""
+        if self.files.is_local:
+            with suppress(NoData):
+                return await asyncio.to_thread(lambda: [self.files.read_batches(each.batches) for each in records])
+        return await map_concurrently(self.spans, records)
+
     async def compact(self, record: TraceRecord) -> None:
         """Merge a trace's last files. An earlier one joins only if it is not much larger, so few are rewritten."""
         merged = record.batches[-2:]

@@ -73,7 +73,9 @@ class TraceLogger:
             info.assessments = list(by_id.values())
             return record
 
-        record = await self._traces.update(summary.trace_id, merge, [self._db.keys.object(experiment)])
+        # Spans that came first have usually given the record the same time, and so this key.
+        prefetch = [self._db.keys.object(experiment), self._traces.table.record_key(experiment, summary)]
+        record = await self._traces.update(summary.trace_id, merge, prefetch)
         assert record is not None
         return record
 

@@ -4,12 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import suppress
 from typing import Final
 
-import msgspec
-
-from replica.datasets.content.errors import NoData
 from replica.metadata.mlflow.errors import invalid
 from replica.metadata.mlflow.experiments import ExperimentStore
 from replica.metadata.mlflow.filters import ATTRIBUTE, Order, parse_filter
@@ -32,7 +28,7 @@ from replica.metadata.mlflow.traces.query import (
     parse_orders,
 )
 from replica.metadata.mlflow.validation import validate_count
-from replica.metadata.traces.files import UPLOADED_SPANS, merge_spans
+from replica.metadata.traces.files import merge_spans
 from replica.metadata.traces.model import SESSION, SIZE_STATS, Span, TraceRecord, parse_json
 from replica.metadata.traces.records import (
     OVERFLOW,
@@ -48,10 +44,6 @@ PAGE_TRACES_MAX: Final = 500
 EXPERIMENTS_MAX: Final = 1000
 
 
-class _UploadedSpans(msgspec.Struct):
-    spans: list[Span]
-
-
 def expected_spans(record: TraceRecord) -> int:
     """Return the number of spans that a complete trace has at least."""
     match parse_json(record.info.metadata.get(SIZE_STATS)):
@@ -65,6 +57,7 @@ class TraceSearch:
 
     def __init__(self, traces: TraceStore, experiments: ExperimentStore) -> None:
         self._traces, self._table, self._experiments = traces, traces.table, experiments
+        self._native_ids: dict[str, int] = {}
 
     async def read(self, trace_ids: Sequence[str]) -> list[tuple[str, TraceRecord]]:
         """Return the traces that exist, each with MLflow's id of its experiment."""
@@ -74,19 +67,26 @@ class TraceSearch:
 
     async def spans(self, record: TraceRecord) -> list[Span]:
         """Return a trace's spans. If OTLP has not brought them all, the client may have uploaded them as a file."""
-        spans, files = await self._traces.spans(record), self._traces.files
+        return await self._complete(record, await self._traces.spans(record))
+
+    async def _complete(self, record: TraceRecord, spans: list[Span]) -> list[Span]:
         if len(spans) < expected_spans(record):
-            with suppress(NoData, ValueError, RecursionError):  # MLflow 2 has another format, which its client reads
-                content = await asyncio.to_thread(files.read, f"{files.upload_directory(record)}/{UPLOADED_SPANS}")
-                return merge_spans(msgspec.json.decode(content, type=_UploadedSpans).spans + spans)
+            return merge_spans(await asyncio.to_thread(self._traces.files.read_uploaded_spans, record) + spans)
         return spans
 
     async def locate(self, experiment_ids: Sequence[str]) -> tuple[dict[int, str], int]:
         """Return MLflow's ids of the experiments that exist by native id, and the newest revision."""
         validate_count("experiments", len(experiment_ids), EXPERIMENTS_MAX)
-        revision = await self._traces.backend.db.revision()
-        found = await map_concurrently(lambda each: self._experiments.find(each, revision), experiment_ids)
-        return {each.id: experiment_id_of(each) for each in found if each is not None}, revision
+        db = self._traces.backend.db
+        known = [(self._native_ids[each], each) for each in experiment_ids if each in self._native_ids]
+        # An experiment keeps its id, so the round that chooses the revision can also confirm the known ones.
+        items, revision = await db.snapshot([db.keys.object(native_id) for native_id, _ in known] or [db.keys.layout])
+        located = dict(pair for pair, item in zip(known, items, strict=False) if item is not None)
+        unknown = sorted(set(experiment_ids).difference(located.values()))
+        for found in filter(None, await map_concurrently(lambda each: self._experiments.find(each, revision), unknown)):
+            located[found.id] = experiment_id_of(found)
+            self._native_ids[located[found.id]] = found.id
+        return located, revision
 
     async def search(
         self, experiment_ids: Sequence[str], source: str, order_by: Sequence[str], max_results: int, token: str | None
@@ -130,7 +130,8 @@ class TraceSearch:
     async def with_spans(self, records: Sequence[TraceRecord]) -> AsyncIterator[tuple[TraceRecord, list[Span]]]:
         """Yield each record with its spans, of which few are in memory at once."""
         for group in split_by_size(records):
-            for pair in zip(group, await map_concurrently(self.spans, group), strict=True):
+            stored = list(zip(group, await self._traces.spans_of_all(group), strict=True))
+            for pair in zip(group, await map_concurrently(lambda each: self._complete(*each), stored), strict=True):
                 yield pair
 
     async def _longest(
