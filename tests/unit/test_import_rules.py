@@ -132,7 +132,9 @@ def test_the_metadata_store_is_written_against_the_client_alone():
         # These use the package that reads and writes data; the port of the local store names the client's frames.
         with_files = {"contents.py", "store.py", "sync.py", "files.py", "locations.py", "sources.py", "artifacts.py"}
         with_files |= {"stored_files.py", "file_check.py", "relocation.py", "file_storage.py", "deleter.py"}
-        door = ("replica.datasets.content",) if path.name in with_files or path.parent.name == "backup" else ()
+        door = (
+            ("replica.datasets.content",) if path.name in with_files or path.parent.name in {"backup", "traces"} else ()
+        )
         door += ("replica.wire.typed",) if path.name == "local.py" else ()
         modules = {module for _, module in imports_of(path.read_text(encoding="utf-8")) if module[:8] == "replica."}
         assert all(module.startswith(allowed + door) for module in modules), path
