@@ -3,7 +3,7 @@
 | Path under ``stores/STORE/traces/`` | Holds |
 | --- | --- |
 | ``spans/XX/NAME.json.gz`` | one batch of one trace's spans; written once |
-| ``files/t-HASH/`` | what MLflow's client uploads for a trace: attachments, and spans that it did not send by OTLP |
+| ``files/t-HASH/`` | what MLflow's client uploads for a trace: attached files, and spans not sent by OTLP |
 """
 
 from __future__ import annotations

@@ -77,5 +77,5 @@ def test_prompts_are_registered_loaded_by_alias_and_searched(served, tmp_path):
 @pytest.mark.peers
 def test_traces_feedback_evaluation_and_opentelemetrys_exporter(served, tmp_path):
     run_script(mlflow_python(), PROGRAMS / "tracing.py", served[0], cwd=tmp_path)
-    attachments = (tmp_path / "artifacts").glob("stores/*/traces/files/*/attachments/*")
-    assert [file.read_bytes() for file in attachments] == [b"pixels"] * 2
+    images = (tmp_path / "artifacts").glob("stores/*/traces/files/*/attachments/*")
+    assert [file.read_bytes() for file in images] == [b"pixels"] * 2

@@ -52,11 +52,11 @@ def files(root):
     return sorted(path for path in root.rglob("*") if path.is_file())
 
 
-async def log_with_attachment(client, identity, time_ms=1000):
+async def log_with_image(client, identity, time_ms=1000):
     (await client.export(span(identity, 1, time_ms))).raise_for_status()
     info = await client.start(identity, time_ms, tags={"k": "v"}, assessments=[feedback()])
     directory = info["tags"]["mlflow.artifactLocation"].removeprefix("mlflow-artifacts:")
-    (await client.http.put(f"{FILES}{directory}/attachments/image", content=b"pixels")).raise_for_status()
+    (await client.http.put(FILES + directory + "/attachments/image", content=b"pixels")).raise_for_status()
 
 
 async def test_the_parts_of_a_trace_may_come_in_any_order_at_any_console_and_twice(site):
@@ -282,9 +282,9 @@ async def test_a_trace_cannot_name_files_outside_its_directory(site):
 
 
 async def test_retention_deletes_old_traces_with_their_files(site):
-    await log_with_attachment(site.other, TWO, now_ms())
+    await log_with_image(site.other, TWO, now_ms())
     kept = files(site.root)
-    await log_with_attachment(site.other, ONE)
+    await log_with_image(site.other, ONE)
     usage = await site.md.usage()
     assert (usage.files["spans of traces"].count, usage.garbage.traces) == (2, 0)
     assert usage.experiments[0].file_bytes == sum(path.stat().st_size for path in site.root.rglob("*.gz"))
@@ -295,9 +295,9 @@ async def test_retention_deletes_old_traces_with_their_files(site):
 
 
 async def test_gc_removes_only_old_files_that_no_trace_and_no_backup_needs(site):
-    await log_with_attachment(site.other, TWO)
+    await log_with_image(site.other, TWO)
     kept = files(site.root)
-    await log_with_attachment(site.other, ONE)
+    await log_with_image(site.other, ONE)
     async with site.md.backend.files.pin():
         await site.other.post("traces/delete-traces", {"experiment_id": site.experiment, "request_ids": [ONE]})
         assert (await site.md.gc(grace_s=0)).files_left["recent"].count == 2
@@ -310,7 +310,7 @@ async def test_gc_removes_only_old_files_that_no_trace_and_no_backup_needs(site)
 
 @pytest.mark.parametrize("by_gc", [False, True])
 async def test_traces_are_deleted_with_their_experiment(site, by_gc):
-    await log_with_attachment(site.other, ONE)
+    await log_with_image(site.other, ONE)
     with pytest.raises(Referenced, match="its traces"):
         await site.md.delete(int(site.experiment))
     await site.http.post(V2 + "experiments/delete", json={"experiment_id": site.experiment})
@@ -321,7 +321,7 @@ async def test_traces_are_deleted_with_their_experiment(site, by_gc):
 
 
 async def test_checks_find_moved_and_damaged_files_and_missing_index_entries(site, tmp_path):
-    await log_with_attachment(site.other, ONE)
+    await log_with_image(site.other, ONE)
     moved = site.root.rename(tmp_path / "moved")
     assert (await site.md.check_files()).count == 1
     await site.md.relocate(site.root, moved)
@@ -338,7 +338,7 @@ async def test_a_backup_restores_whole_traces_into_another_root(site, tmp_path):
     async def read_all(md):
         return [trace async for _, trace in (await open_traces(md.backend)).read_all(await md.revision())]
 
-    await log_with_attachment(site.other, ONE)
+    await log_with_image(site.other, ONE)
     (original,) = await read_all(site.md)
     await backup(site.md, tmp_path / "backup", artifacts=site.root)
     site.root.rename(tmp_path / "lost")

@@ -9,7 +9,7 @@ from typing import Annotated, Any, Final, Literal
 import msgspec
 from starlette.responses import Response
 
-from replica.console.artifacts.responses import HEADERS, file_response
+from replica.console.artifacts.responses import DOWNLOAD, HEADERS, file_response
 from replica.console.artifacts.root import ArtifactRoot, check_path
 from replica.console.mlflow.endpoint import Endpoint
 from replica.console.mlflow.traces import messages
@@ -302,14 +302,14 @@ async def _correlate(store: MlflowStore, request: _Correlate) -> object:
 
 
 async def _file(store: MlflowStore, request: _File) -> Response:
-    """Serve an attachment, or all spans as one file."""
+    """Serve an attached file, or all spans as one file."""
     _, record = await _read(store, request.request_id)
     if request.path or not record.batches:
-        name = f"attachments/{check_path(request.path)}" if request.path else UPLOADED_SPANS
+        name = "attachments/" + check_path(request.path) if request.path else UPLOADED_SPANS
         path = f"{store.traces.files.upload_directory(record)}/{name}"
         return await file_response(ArtifactRoot(store.artifacts), path)
     content = msgspec.json.encode({"spans": await store.trace_search.spans(record)})
-    headers = {**HEADERS, "content-disposition": f"attachment; filename={UPLOADED_SPANS}"}
+    headers = {**HEADERS, "content-disposition": f"{DOWNLOAD}; filename={UPLOADED_SPANS}"}
     return Response(content, headers=headers, media_type="application/json")
 
 
