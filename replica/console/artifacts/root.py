@@ -12,9 +12,10 @@ import re
 import secrets
 import shutil
 import tempfile
+import threading
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import IO, Any, Final, NamedTuple
+from typing import IO, TYPE_CHECKING, Any, Final, NamedTuple
 from urllib.parse import unquote
 
 from replica.atomic_files import AtomicFile, flush_path
@@ -23,6 +24,9 @@ from replica.datasets.content.file_store import create_file
 from replica.datasets.content.listing import RESERVED_PREFIX
 from replica.datasets.content.sources import Source, absolute_uri, is_web, local_path
 
+if TYPE_CHECKING:
+    from replica.console.artifacts.s3 import S3Transfers, StreamedUpload
+
 PATH_BYTES_MAX: Final = 1024
 """The longest key that S3 accepts."""
 
@@ -30,10 +34,7 @@ NAME_BYTES_MAX: Final = 255
 """The longest name that common file systems accept."""
 
 BLOCK_BYTES: Final = 8 << 20
-"""What one request to an object store transfers. By default, s3fs holds ten blocks of 50 MiB for each upload."""
-
-S3_PARTS_MAX: Final = 10_000
-S3_PARTS_IN_FLIGHT: Final = 2
+"""What one request to an object store reads. By default, s3fs reads 50 MiB."""
 
 PROXY_SCHEME: Final = "mlflow-artifacts:"
 
@@ -62,7 +63,7 @@ def check_path(path: str) -> str:
     decoded = "/".join(names)
     while (again := unquote(decoded)) != decoded:
         decoded = again
-    if path.startswith("/") or decoded.startswith(("/", "\\")) or "\0" in decoded or ".." in _SEPARATORS.split(decoded):
+    if path.startswith("/") or decoded.startswith(("/", "\\")) or "\0" in path or ".." in _SEPARATORS.split(decoded):
         raise UnsafeName(f"{path!r} is not a relative path inside the artifact root")
     for name in names:
         if name.startswith(RESERVED_PREFIX):
@@ -86,6 +87,12 @@ class ArtifactRoot:
         self.uri = absolute_uri(location, directory=True)
         local = local_path(self.uri)
         self._backend = _RemoteFiles(self.uri) if local is None else _LocalFiles(str(local))
+        self.s3: S3Transfers | None = None
+        """Set if the root is on S3."""
+        if self.uri.startswith(("s3://", "s3a://")):
+            from replica.console.artifacts import s3  # needs an extra
+
+            self.s3 = s3.S3Transfers(Source(self.uri))
 
     def path_of(self, uri: str) -> str | None:
         """Return the path that a URI names, or None if it lies outside the root."""
@@ -128,8 +135,13 @@ class ArtifactRoot:
             raise NoData(f"there is no artifact file {path!r}")
         return self._backend.open(path)
 
-    def create(self, path: str) -> PendingFile:
+    def create(self, path: str, size: int | None = None) -> PendingFile:
         """Start to write a file. It appears, or replaces the earlier one, at `PendingFile.commit`."""
+        path = self.check_new_file(path)
+        return PendingFile(self.s3.stream(path, size) if self.s3 else _StagedUpload(self._backend, path))
+
+    def check_new_file(self, path: str) -> str:
+        """Like `check_path`, and check that no directory is at the path and no file above it."""
         path = check_path(path)
         entry = self._backend.stat(path)
         if not path or (entry is not None and entry.is_directory):
@@ -139,7 +151,7 @@ class ArtifactRoot:
         while entry is None and (parent := parent.rpartition("/")[0]):
             if (entry := self._backend.stat(parent)) is not None and not entry.is_directory:
                 raise UnsafeName(f"{path!r} lies below a file: name another path")
-        return PendingFile(self._backend, path)
+        return path
 
     def delete(self, path: str) -> None:
         """Delete a file or a directory, if it exists."""
@@ -149,25 +161,45 @@ class ArtifactRoot:
 
 
 class PendingFile:
-    """An upload in progress, buffered in a temporary file."""
+    """An upload in progress."""
+
+    def __init__(self, upload: _StagedUpload | StreamedUpload) -> None:
+        self._upload = upload
+        self._hash = hashlib.sha256()
+        self._lock = threading.Lock()  # a cancelled request discards while its last call still runs in a thread
+
+    def write(self, chunk: bytes | bytearray) -> None:
+        """Append to the file."""
+        with self._lock:
+            self._upload.write(chunk)
+            self._hash.update(chunk)
+
+    def commit(self) -> str:
+        """Make the file durable and visible, and return its digest."""
+        with self._lock:
+            self._upload.commit()
+        return f"sha256:{self._hash.hexdigest()}"
+
+    def discard(self) -> None:
+        """Remove what is temporary. Call it after `commit` too."""
+        with self._lock:
+            self._upload.close()
+
+
+class _StagedUpload:
+    """An upload that is buffered in a temporary file."""
 
     def __init__(self, backend: _LocalFiles | _RemoteFiles, path: str) -> None:
         self._backend, self._path = backend, path
         self._staged = backend.stage(path)
-        self._hash = hashlib.sha256()
 
     def write(self, chunk: bytes | bytearray) -> None:
-        """Append to the file."""
         self._staged.file.write(chunk)
-        self._hash.update(chunk)
 
-    def commit(self) -> str:
-        """Make the file durable and visible, and return its digest."""
+    def commit(self) -> None:
         self._backend.publish(self._staged, self._path)
-        return f"sha256:{self._hash.hexdigest()}"
 
-    def discard(self) -> None:
-        """Remove the temporary file. Call it after `commit` too."""
+    def close(self) -> None:
         self._staged.close()
 
 
@@ -266,12 +298,8 @@ class _RemoteFiles:
         staged.file.flush()
         temporary = staged.temporary
         system, target = self._resolve(path)
-        options = {}
-        if "s3" in system.protocol:
-            part_bytes = max(BLOCK_BYTES, os.path.getsize(temporary) // S3_PARTS_MAX + 1)
-            options = {"chunksize": part_bytes, "max_concurrency": S3_PARTS_IN_FLIGHT}
         try:
-            self._source.retry(lambda: system.put_file(temporary, target, **options))
+            self._source.retry(lambda: system.put_file(temporary, target))
         except NoData:  # SFTP and the like need the directory first
             if not system.exists(self._resolve("")[1]):  # makedirs would create a mistyped bucket
                 raise FileNotFoundError(f"{self._source.uri} does not exist") from None

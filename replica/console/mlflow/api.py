@@ -18,6 +18,8 @@ from replica.console.mlflow import codec, logged_models, registry, tracking
 from replica.console.mlflow.browsers import check_page_access
 from replica.console.mlflow.clients import Admit, ClientPool, tokens_of
 from replica.console.mlflow.endpoint import Endpoint
+from replica.console.mlflow.file_names import listed_names
+from replica.console.mlflow.presigned import UNSUPPORTED, PresignedTransfers
 from replica.console.mlflow.proxy import ArtifactProxy, to_file_infos
 from replica.console.mlflow.traces import routes as trace_routes
 from replica.console.mlflow.traces.otlp import export_spans
@@ -104,7 +106,7 @@ class MlflowApi:
     ) -> None:
         self._visitor_of = visitor_of
         self._clients = ClientPool(admit, trees.root)
-        self._proxy = ArtifactProxy(trees)
+        self._root, self._proxy = trees.root, ArtifactProxy(trees)
         self._exact: dict[tuple[str, str], Handler] = {}
         self._patterns: list[tuple[str, re.Pattern[str], Handler]] = []
         for method, path, handler in self.handlers():
@@ -140,6 +142,9 @@ class MlflowApi:
         for endpoint in self._endpoints():
             yield endpoint.method, f"/api/{endpoint.version}/mlflow/{endpoint.path}", _json_handler(endpoint)
         yield "POST", "/v1/traces", export_spans
+        if self._root.s3 is not None:
+            for endpoint in PresignedTransfers(self._proxy, self._root, self._root.s3).endpoints():
+                yield endpoint.method, f"/api/2.0/mlflow-artifacts/{endpoint.path}", _json_handler(endpoint)
         yield "GET", _PROXY, self._list
         yield "GET", _PROXY + "/{path:path}", self._download
         yield "PUT", _PROXY + "/{path:path}", self._upload
@@ -194,7 +199,7 @@ class MlflowApi:
             if accepted == method and (match := pattern.fullmatch(path)):
                 return handler, match.groupdict()
         if path.startswith("/api/2.0/mlflow-artifacts/"):  # this status makes the client fall back to the proxy
-            raise MlflowError("NOT_IMPLEMENTED", "Multipart and presigned transfers are not supported.")
+            raise MlflowError("NOT_IMPLEMENTED", UNSUPPORTED)
         raise unserved_error(method, path)
 
     async def _graphql(self, store: MlflowStore, request: Request, _params: dict[str, str]) -> Response:
@@ -206,13 +211,18 @@ class MlflowApi:
 
     async def _list(self, store: MlflowStore, request: Request, _params: dict[str, str]) -> object:
         wanted = await _decode(_RunFiles, request, {})
-        return to_file_infos(await self._proxy.entries(store, wanted.path))
+        entries = await self._proxy.entries(store, wanted.path)
+        if request.headers.get("user-agent", "").startswith("mlflow-python-client"):
+            names = listed_names([entry.name for entry in entries])
+            entries = [entry._replace(name=names[entry.name]) for entry in entries]
+        return to_file_infos(entries)
 
     async def _download(self, store: MlflowStore, request: Request, params: dict[str, str]) -> Response:
         return await self._proxy.download(store, params["path"], request.headers.get("range", ""))
 
     async def _upload(self, store: MlflowStore, request: Request, params: dict[str, str]) -> None:
-        await self._proxy.upload(store, params["path"], request.stream())
+        length = request.headers.get("content-length", "")
+        await self._proxy.upload(store, params["path"], request.stream(), int(length) if length.isdecimal() else None)
 
     async def _delete(self, store: MlflowStore, _request: Request, params: dict[str, str]) -> None:
         await self._proxy.delete(store, params["path"])

@@ -5,6 +5,7 @@ import random
 import tracemalloc
 import uuid
 from types import SimpleNamespace
+from urllib.parse import quote
 
 import httpx
 import pytest
@@ -12,6 +13,7 @@ import pytest
 from replica.client import connect_async
 from replica.console import Settings, create_app
 from replica.console.artifacts.root import ArtifactRoot, check_path
+from replica.console.mlflow.file_names import decode_name, listed_names
 from replica.datasets.content import UnsafeName, download
 from replica.metadata import AsyncMetadata
 from replica.metadata.mlflow.mapping import run_id_of
@@ -203,3 +205,37 @@ async def test_an_artifact_whose_uri_is_outside_the_root_is_not_served(proxy):
     experiment = (await proxy.http.post(f"{API}/experiments/create", json=created)).json()
     run_id = (await proxy.http.post(f"{API}/runs/create", json=experiment)).json()["run"]["info"]["run_id"]
     assert "outside" in (await proxy.http.get(f"{API}/artifacts/list", params={"run_id": run_id})).json()["message"]
+
+
+@either_storage
+async def test_a_file_is_found_by_the_name_that_the_client_decodes(proxy):
+    _, directory = await new_run(proxy)
+    requested = {
+        "a%step%25%ab.png": "a%step%\ufffd.png",
+        "b%00": "b%00",
+        "c%0a1": "c1",
+        "d%23": "d+23",
+        "e%2f1": "e+2f1",
+    }
+    requested |= {"x%41/y/z%42": "xA/y/zB", "f g": "f g", "f%20g": "f+20g"}
+    for name in requested:
+        assert (await proxy.http.put(f"{PROXY}/{directory}/{quote(name)}", content=name)).is_success
+    for name, alias in requested.items():
+        for each in (name, alias):
+            assert (await proxy.http.get(f"{PROXY}/{directory}/{quote(each)}")).text == name
+    assert list(await listed(proxy, f"{directory}/xA/y")) == ["z%42"]
+
+
+def test_listed_names_decode_to_distinct_valid_names():
+    rng, pieces = random.Random(1), ["%", "25", "23", "2f", "0a", "41", "A", "+", "#", "?", ":", ";", " ", "[", "%2f"]
+    names = sorted({"".join(rng.choices(pieces, k=rng.randint(1, 6))) for _ in range(5000)})
+    decoded = set(map(decode_name, listed_names(names).values()))
+    assert len(decoded) == len(names)
+    assert all(name and "#" not in name and "/" not in name for name in decoded)
+
+
+async def test_a_multipart_upload_without_s3_is_refused_in_the_words_that_mlflow_2_expects(proxy):
+    response = await proxy.http.post("/api/2.0/mlflow-artifacts/mpu/create/a", json={"path": "b"})
+    assert response.json()["message"].startswith(
+        "Multipart upload is not supported for the current artifact repository"
+    )

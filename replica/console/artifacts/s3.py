@@ -1,0 +1,201 @@
+"""Multipart uploads and presigned URLs for an artifact root on S3. All methods block, and take checked paths."""
+
+from __future__ import annotations
+
+import logging
+import math
+import time
+from collections.abc import Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
+from typing import Any, Final
+
+from fsspec.asyn import sync
+
+from replica.datasets.content.errors import ContentError, NoData
+from replica.datasets.content.s3 import PARTS_MAX
+from replica.datasets.content.sources import Source
+from replica.metadata.mlflow.errors import MlflowError, invalid
+
+PART_BYTES: Final = 8 << 20
+"""Small, because a client that has sent its last byte waits in silence for the parts in flight."""
+
+PARTS_IN_FLIGHT: Final = 3
+
+STREAMED_BYTES_MAX: Final = 1 << 40
+"""Bounds the size of the parts, which are held in memory."""
+
+PARTS_PER_DOUBLING: Final = 1500
+"""The parts of a body of unknown length grow, so that any file fits S3's number of parts."""
+
+UPLOAD_URL_LIFETIME_S: Final = 12 * 3600
+DOWNLOAD_URL_LIFETIME_S: Final = 900
+"""MLflow's client renews the URL of a download, but not those of an upload."""
+
+ABANDONED_AFTER_S: Final = 7 * 86400
+SWEEP_INTERVAL_S: Final = 3600
+
+_BAD_PARTS: Final = frozenset({"EntityTooSmall", "InvalidPart", "InvalidPartOrder"})
+
+_LOG: Final = logging.getLogger(__name__)
+
+
+class S3Transfers:
+    """S3's calls for the files below one URL. Methods raise `ContentError` and `MlflowError`."""
+
+    def __init__(self, source: Source) -> None:
+        self._source = source
+        self._system, root = source.filesystem()
+        self._bucket, self._prefix, _ = self._system.split_path(root.rstrip("/") + "/")
+        self._prefix = self._prefix.lstrip("/")
+        self._swept_at = -math.inf
+
+    def stream(self, path: str, size: int | None) -> StreamedUpload:
+        """Start to write a file, whose size may be unknown."""
+        return StreamedUpload(self, path, size)
+
+    def put(self, path: str, content: bytes) -> None:
+        """Write a small file."""
+        self._call("put_object", Key=self._prefix + path, Body=content)
+
+    def begin(self, path: str) -> str:
+        """Start a multipart upload, and return its id."""
+        if time.monotonic() - self._swept_at >= SWEEP_INTERVAL_S:
+            self._swept_at = time.monotonic()
+            try:
+                self._abort_abandoned()
+            except ContentError as error:
+                _LOG.warning("abandoned multipart uploads were not removed: %s", error)
+        return str(self._call("create_multipart_upload", Key=self._prefix + path)["UploadId"])
+
+    def put_part(self, path: str, upload: str, number: int, content: bytes) -> str:
+        """Write a part, and return its ETag."""
+        key = self._prefix + path
+        return str(self._call("upload_part", Key=key, UploadId=upload, PartNumber=number, Body=content)["ETag"])
+
+    def complete(self, path: str, upload: str, etags: Sequence[str]) -> None:
+        """Make the file visible, given the ETag of every part in order."""
+        parts = [{"PartNumber": number, "ETag": etag} for number, etag in enumerate(etags, 1)]
+        self._call(
+            "complete_multipart_upload", Key=self._prefix + path, UploadId=upload, MultipartUpload={"Parts": parts}
+        )
+
+    def abort(self, path: str, upload: str) -> None:
+        """Remove the parts of an upload, if it is still in progress."""
+        with suppress(NoData):
+            self._call("abort_multipart_upload", Key=self._prefix + path, UploadId=upload)
+
+    def begin_presigned(self, path: str, parts: int) -> tuple[str, list[str]]:
+        """Start a multipart upload, and return its id and a URL for each part."""
+        if not 1 <= parts <= PARTS_MAX:
+            raise invalid(
+                f"An upload has 1 to {PARTS_MAX:,} parts, not {parts:,}. "
+                "Nothing was changed: adjust MLFLOW_MULTIPART_UPLOAD_CHUNK_SIZE."
+            )
+        upload = self.begin(path)
+        return upload, [
+            self._presign("upload_part", path, UPLOAD_URL_LIFETIME_S, UploadId=upload, PartNumber=number)
+            for number in range(1, parts + 1)
+        ]
+
+    def download_url(self, path: str, disposition: str) -> str:
+        """Return a URL that reads one file."""
+        return self._presign("get_object", path, DOWNLOAD_URL_LIFETIME_S, ResponseContentDisposition=disposition)
+
+    def _abort_abandoned(self) -> None:
+        """Abort uploads whose client or console was killed. Parts are billed, but no listing of files shows them."""
+        for upload in self._call("list_multipart_uploads", Prefix=self._prefix).get("Uploads", ()):
+            if "Initiated" in upload:
+                times = [upload["Initiated"]]
+            else:  # some servers omit it
+                parts = self._call("list_parts", Key=upload["Key"], UploadId=upload["UploadId"]).get("Parts", ())
+                times = [part["LastModified"] for part in parts]
+            if times and time.time() - max(times).timestamp() > ABANDONED_AFTER_S:
+                self.abort(upload["Key"].removeprefix(self._prefix), upload["UploadId"])
+
+    def _presign(self, method: str, path: str, lifetime_s: int, **params: object) -> str:
+        async def sign() -> Any:
+            await self._system.set_session()
+            client = await self._system.get_s3(self._bucket)
+            for event in ("choose-signer.s3.GetObject", "choose-signer.s3.UploadPart"):
+                client.meta.events.register(event, _choose_version_4, unique_id=event)
+            target = {"Bucket": self._bucket, "Key": self._prefix + path}
+            return await client.generate_presigned_url(method, Params=target | params, ExpiresIn=lifetime_s)
+
+        return str(sync(self._system.loop, sign))
+
+    def _call(self, method: str, **params: object) -> Any:
+        def attempt() -> Any:
+            try:
+                return self._system.call_s3(method, Bucket=self._bucket, **params)
+            except OSError as error:
+                response = getattr(error.__cause__, "response", None) or {}
+                if response.get("Error", {}).get("Code") in _BAD_PARTS:
+                    return error  # no retry can help
+                raise
+
+        if isinstance(result := self._source.retry(attempt), OSError):
+            raise invalid(f"S3 refused the parts, and the file was not stored: {result.strerror or result}")
+        return result
+
+
+def _choose_version_4(signature_version: object, **_event: object) -> str | None:
+    """Override botocore, which presigns with signature version 2 in old regions. New buckets refuse that."""
+    return "s3v4-query" if signature_version == "s3v4-query" else None
+
+
+class StreamedUpload:
+    """A file that is sent to S3 while it arrives. `write` blocks while `PARTS_IN_FLIGHT` parts are being sent."""
+
+    def __init__(self, transfers: S3Transfers, path: str, size: int | None) -> None:
+        if size is not None and size > STREAMED_BYTES_MAX:
+            raise _too_large()
+        self._transfers, self._path, self._size = transfers, path, size
+        self._buffer, self._received = bytearray(), 0
+        self._upload = ""
+        self._etags: list[Future[str]] = []
+        self._senders = ThreadPoolExecutor(PARTS_IN_FLIGHT)
+
+    def write(self, chunk: bytes | bytearray) -> None:
+        """Append to the file."""
+        self._received += len(chunk)
+        if self._received > STREAMED_BYTES_MAX:
+            raise _too_large()
+        self._buffer += chunk
+        while len(self._buffer) > self._part_bytes():
+            self._send_part()
+
+    def commit(self) -> None:
+        """Make the file visible."""
+        if not self._upload:
+            self._transfers.put(self._path, bytes(self._buffer))
+            return
+        self._send_part()
+        self._transfers.complete(self._path, self._upload, [etag.result() for etag in self._etags])
+        self._upload = ""
+
+    def close(self) -> None:
+        """Abort the upload unless it was committed."""
+        self._senders.shutdown(cancel_futures=True)  # a part that arrived after the abort could be kept
+        if self._upload:
+            try:
+                self._transfers.abort(self._path, self._upload)
+            except ContentError as error:
+                _LOG.warning("the parts of %r were not removed: %s", self._path, error)
+
+    def _part_bytes(self) -> int:
+        if self._size is None:
+            return PART_BYTES << (len(self._etags) // PARTS_PER_DOUBLING)
+        return max(PART_BYTES, -(-self._size // PARTS_MAX))
+
+    def _send_part(self) -> None:
+        self._upload = self._upload or self._transfers.begin(self._path)
+        if len(self._etags) >= PARTS_IN_FLIGHT:
+            self._etags[-PARTS_IN_FLIGHT].result()
+        part, number = bytes(memoryview(self._buffer)[: self._part_bytes()]), len(self._etags) + 1
+        del self._buffer[: len(part)]
+        self._etags.append(self._senders.submit(self._transfers.put_part, self._path, self._upload, number, part))
+
+
+def _too_large() -> MlflowError:
+    return invalid("A file that passes through the console has at most 1 TiB. It was not stored: upload it presigned.")
