@@ -18,6 +18,7 @@ from collections import OrderedDict
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
+from itertools import accumulate
 from typing import Final
 
 import msgspec
@@ -29,6 +30,15 @@ from replica.metadata.storage.keys import WINDOW_STEPS, window_of
 
 DRAWN_MAX: Final = 2000
 """The most points of one curve that are sent to a page."""
+
+DETAIL_POINTS_MAX: Final = 200_000
+"""A zoomed range with more points is drawn from stored buckets."""
+
+STEPLESS_DETAIL_POINTS_MAX: Final = 1_000_000
+"""Points are stored by step, so the detail of a curve without steps reads all of it."""
+
+WARM_UP_POINTS: Final = 1000
+"""Points before a zoomed range that its smoothing includes."""
 
 CACHED_POINTS_MAX: Final = 4_000_000
 CACHED_CURVES_MAX: Final = 4000
@@ -45,6 +55,19 @@ class Curve:
         self.chunks: frozenset[bytes] = frozenset()
         self.buckets: Sequence[Bucket] = ()
         self.lock = asyncio.Lock()
+
+    @property
+    def is_stepless(self) -> bool:
+        """True if several points all have the same step, as when they are logged without one."""
+        if self.buckets:
+            return self.buckets[0].extremes[0].step == max(bucket.extremes[-1].step for bucket in self.buckets)
+        return len(self.steps) > 1 and self.steps[0] == self.steps[-1]
+
+    def x_values(self) -> Sequence[int]:
+        """Return the step of each value or, if there are no steps, its position in the order of logging."""
+        if not self.is_stepless:
+            return self.steps
+        return [_mean_point(bucket).step for bucket in _numbered(self.buckets)] or range(len(self.steps))
 
     def extend(self, points: Sequence[Point]) -> None:
         self.steps.fromlist([point.step for point in points])
@@ -68,6 +91,8 @@ class PlotSeries(msgspec.Struct, frozen=True, kw_only=True):
     """The number of points before downsampling."""
     non_finite: int
     """How many of those are NaN or infinite."""
+    positions: list[int] | None = None
+    """For a curve without steps, each point's number in the order of logging."""
 
 
 class CurveCache:
@@ -77,13 +102,27 @@ class CurveCache:
         self._curves: OrderedDict[tuple[bytes, int, str], Curve] = OrderedDict()
 
     async def draw(
-        self, metadata: AsyncMetadata, identity: int, name: str, *, revision: int, smoothing: float = 0.0
+        self,
+        metadata: AsyncMetadata,
+        identity: int,
+        name: str,
+        *,
+        revision: int,
+        smoothing: float = 0.0,
+        zoom: range | None = None,
     ) -> PlotSeries:
-        """Return one metric of one object, as of a revision."""
+        """Return one metric of one object, as of a revision. ``zoom`` selects steps, or positions if it has none."""
         async with self.read(metadata, identity, name, revision) as curve:
             if curve.buckets:
-                return await asyncio.to_thread(draw_buckets, curve.buckets, smoothing)
-            return await asyncio.to_thread(draw, curve.steps, curve.times, curve.values, smoothing)
+                read = partial(metadata.backend.series.batches, identity, name, revision)
+                series = await _draw_long_curve(curve, read, smoothing, zoom)
+            else:
+                series = await asyncio.to_thread(draw, curve.x_values(), curve.times, curve.values, smoothing, zoom)
+            if curve.is_stepless:
+                return msgspec.structs.replace(
+                    series, positions=series.steps, steps=[curve.steps[0]] * len(series.steps)
+                )
+            return series
 
     @asynccontextmanager
     async def read(self, metadata: AsyncMetadata, identity: int, name: str, revision: int) -> AsyncIterator[Curve]:
@@ -135,9 +174,53 @@ async def _refresh(curve: Curve, chunks: frozenset[bytes], read: Callable[[int],
     curve.chunks = chunks
 
 
-def draw(steps: Sequence[int], times: Sequence[int], values: Sequence[float], smoothing: float) -> PlotSeries:
-    """Smooth and downsample a curve."""
-    smooth = moving_average(values, smoothing) if smoothing else values
+async def _draw_long_curve(
+    curve: Curve, read: Callable[[int, int], AsyncIterator[list[Point]]], smoothing: float, zoom: range | None
+) -> PlotSeries:
+    """Draw a curve from its buckets or, if few enough points are in view, from the points that ``read`` yields."""
+    buckets = _numbered(curve.buckets) if curve.is_stepless else curve.buckets
+    if zoom is None:
+        return await asyncio.to_thread(draw_buckets, buckets, smoothing)
+    visible = [each for each in buckets if each.extremes[0].step < zoom.stop and each.extremes[-1].step >= zoom.start]
+    is_too_long = curve.is_stepless and sum(each.size for each in buckets) > STEPLESS_DETAIL_POINTS_MAX
+    if not visible or is_too_long or sum(each.size for each in visible[1:-1]) > DETAIL_POINTS_MAX:
+        return await asyncio.to_thread(draw_buckets, visible, smoothing)
+    if curve.is_stepless:
+        first = last = curve.steps[0]
+    else:
+        warm_up = WARM_UP_POINTS // buckets[0].size + 1 if smoothing else 0
+        first = buckets[max(0, buckets.index(visible[0]) - warm_up)].extremes[0].step
+        last = max(each.extremes[-1].step for each in visible)
+    detail = Curve()
+    async for batch in read(first, last + 1):
+        detail.extend(batch)
+    x_values = detail.x_values() if curve.is_stepless else detail.steps
+    return await asyncio.to_thread(draw, x_values, detail.times, detail.values, smoothing, zoom)
+
+
+def _numbered(buckets: Sequence[Bucket]) -> list[Bucket]:
+    """Replace steps by positions in the order of logging. Within a bucket, those are estimated from the times."""
+    numbered = []
+    for start, bucket in zip(accumulate((each.size for each in buckets), initial=0), buckets, strict=False):
+        times = [point.time_ms for point in bucket.extremes]
+        marks = times if times == sorted(set(times)) else range(len(times))
+        scale = (bucket.size - 1) / max(1, marks[-1] - marks[0])
+        extremes = [
+            Point(start + round((mark - marks[0]) * scale), point.value, point.time_ms)
+            for mark, point in zip(marks, bucket.extremes, strict=True)
+        ]
+        numbered.append(bucket._replace(extremes=extremes))
+    return numbered
+
+
+def draw(
+    steps: Sequence[int], times: Sequence[int], values: Sequence[float], smoothing: float, zoom: range | None = None
+) -> PlotSeries:
+    """Smooth and downsample a curve, or its steps in ``zoom``."""
+    start, end = (0, len(steps)) if zoom is None else (bisect_left(steps, zoom.start), bisect_left(steps, zoom.stop))
+    warm_up = min(start, WARM_UP_POINTS)
+    smooth = moving_average(values[start - warm_up : end], smoothing)[warm_up:] if smoothing else []
+    steps, times, values = steps[start:end], times[start:end], values[start:end]
     kept = sorted({*downsample(values, DRAWN_MAX), *(downsample(smooth, DRAWN_MAX) if smoothing else ())})
     return PlotSeries(
         steps=[steps[at] for at in kept],

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import math
+import re
+from collections.abc import Sequence
 from typing import Any, Final
 
 import msgspec
@@ -32,14 +34,16 @@ async def curves(request: Request) -> Response:
     metadata: AsyncMetadata = request.state.visitor.metadata
     cache: CurveCache = request.app.state.curves
     runs = id_list_param(request, "runs", COMPARED_MAX)
-    names, smoothing = _metrics(request), _smoothing(request)
+    names, smoothing, zoom = _metrics(request), _smoothing(request), _zoom(request)
     revision = await metadata.at(integer_param(request, "at", 0) or None)
     found = await metadata.objects_at(runs, revision)
 
     async def drawn(name: str) -> dict[str, Any]:
         lines = [
             {"run": str(each.id), "label": name_of(each), "colour": index}
-            | msgspec.structs.asdict(await cache.draw(metadata, each.id, name, revision=revision, smoothing=smoothing))
+            | msgspec.structs.asdict(
+                await cache.draw(metadata, each.id, name, revision=revision, smoothing=smoothing, zoom=zoom)
+            )
             for index, each in enumerate(found)
             if each is not None
         ]
@@ -60,10 +64,19 @@ async def mean_curves(request: Request) -> Response:
     async def line(name: str, index: int, group: RunGroup) -> dict[str, Any]:
         summaries = await read_summaries(metadata, [run.id for run in group.runs], revision, [name])
         logged = [identity for identity, each in summaries.items() if name in each]
-        mean = MeanCurve(max((summaries[each][name].step for each in logged), default=0))
+        last_step = max((summaries[each][name].step for each in logged), default=0)
+        mean = MeanCurve(last_step)
+        stepless: list[tuple[Sequence[int], Sequence[float]]] = []
         for identity in logged[:COMPARED_MAX]:
             async with cache.read(metadata, identity, name, revision) as curve:
-                await asyncio.to_thread(mean.add, curve.steps, curve.values)
+                if last_step:
+                    await asyncio.to_thread(mean.add, curve.steps, curve.values)
+                elif curve.steps:  # only the curves themselves tell how long the axis is
+                    stepless.append((curve.x_values()[:], curve.values[:]))
+        if stepless:
+            mean = MeanCurve(max(positions[-1] for positions, _ in stepless))
+            for positions, values in stepless:
+                await asyncio.to_thread(mean.add, positions, values)
         series = mean.series(smoothing)
         count = series["runs"] if series["runs"] == len(group.runs) else f"{series['runs']} of {len(group.runs)}"
         return series | {"label": f"{group.label} ({count})", "colour": index}
@@ -84,6 +97,15 @@ def _metrics(request: Request) -> list[str]:
     if len(names) > METRICS_MAX:
         raise HTTPException(400, f"a request takes at most {METRICS_MAX} metrics, not {len(names)}")
     return names
+
+
+def _zoom(request: Request) -> range | None:
+    if (text := request.query_params.get("zoom")) is None:
+        return None
+    bounds = re.fullmatch(r"(-?[0-9]{1,18}),(-?[0-9]{1,18})", text)
+    if bounds is None or int(bounds[1]) > int(bounds[2]):
+        raise HTTPException(400, f"zoom must be a first and a last step, such as 100,200, not {text[:40]!r}")
+    return range(int(bounds[1]), int(bounds[2]) + 1)
 
 
 def _smoothing(request: Request) -> float:

@@ -1,4 +1,4 @@
-"""The console's file browser for a run or an artifact, with previews of images and text."""
+"""The console's file browser for a run or an artifact, with previews of images, tables and text."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from starlette.responses import Response
 from replica.console.artifacts.responses import file_response, image_type
 from replica.console.artifacts.root import ArtifactRoot, check_path
 from replica.console.artifacts.scope import ArtifactScope
+from replica.console.artifacts.tables import TABLE_BYTES_MAX, TABLE_SUFFIXES, Table, parse_table
 from replica.console.artifacts.tree import FileTree, RunTrees
 from replica.console.pages.query_params import integer_param
 from replica.console.related import read_experiments
@@ -37,9 +38,10 @@ IMAGE_BYTES_MAX: Final = 20 << 20
 class Preview(msgspec.Struct, frozen=True):
     """What the page shows of one file."""
 
-    kind: Literal["image", "text", "large image", "binary"]
+    kind: Literal["image", "table", "text", "large image", "binary"]
     size: int
     text: str = ""
+    table: Table | None = None
 
 
 async def browse(request: Request) -> Response:
@@ -113,6 +115,10 @@ def _preview(root: ArtifactRoot, located: str, name: str) -> Preview:
     with file:
         if image_type(name):
             return Preview("image" if size <= IMAGE_BYTES_MAX else "large image", size)
+        if name.lower().endswith(TABLE_SUFFIXES) and size <= TABLE_BYTES_MAX:
+            file.seek(0)
+            if table := parse_table(name, file.read(size)):
+                return Preview("table", size, table=table)
         file.seek(0)
         start = file.read(TEXT_BYTES_MAX)
     try:

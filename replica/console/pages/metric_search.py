@@ -28,6 +28,10 @@ class MetricPage(msgspec.Struct, frozen=True, kw_only=True):
     previous: str
     next: str
     """The URLs of the adjacent pages; empty if there is none."""
+    folded: int
+    """System metrics that are left out until a search asks for them."""
+    system_link: str
+    """The URL that shows them or, if they are shown, the other metrics."""
 
 
 def search_metrics(request: Request, names: Iterable[str]) -> MetricPage:
@@ -35,6 +39,11 @@ def search_metrics(request: Request, names: Iterable[str]) -> MetricPage:
     search = request.query_params.get("metric", "")
     words, everything = search.casefold().split(), set(names)
     matching = sorted((name for name in everything if all(word in name.casefold() for word in words)), key=_sort_key)
+    if not words:
+        matching = [name for name in matching if not name.startswith(SYSTEM_METRICS)]
+    folded = 0 if words else len(everything) - len(matching)
+    unsearched = [(name, value) for name, value in request.query_params.multi_items() if name not in {"skip", "metric"}]
+    toggled = build_url(request.url.path, [*unsearched, ("metric", SYSTEM_METRICS if folded else "")])
     skipped = integer_param(request, "skip", 0)
     skipped = skipped if skipped < len(matching) else 0
 
@@ -44,6 +53,8 @@ def search_metrics(request: Request, names: Iterable[str]) -> MetricPage:
 
     return MetricPage(
         search=search,
+        folded=folded,
+        system_link=toggled if folded or search == SYSTEM_METRICS else "",
         names=matching[skipped : skipped + METRICS_PER_PAGE],
         skipped=skipped,
         matching=len(matching),

@@ -12,8 +12,9 @@ from starlette.responses import Response
 
 from replica.console.columns import Column, available_columns, cells, default_columns, field_of, offered_columns
 from replica.console.groups import RunGroup, group_runs, mean_and_deviation
+from replica.console.nesting import NestedRow, nest_runs
 from replica.console.pages.metric_search import has_curve
-from replica.console.pages.table_query import TableQuery
+from replica.console.pages.table_query import NEWEST, TableQuery
 from replica.console.related import read_experiments, read_related
 from replica.console.rendering import render_page
 from replica.metadata import AsyncMetadata, FilterError, Page, UnknownProperty, UnknownType
@@ -98,6 +99,7 @@ async def _table(request: Request, kind: Kind, title: str) -> Response:
         types=sorted(each.name for each in types),
         choices=choices,
         found=found,
+        rows=await _rows(metadata, query, found),
         columns=shown,
         values=values,
         experiments=await read_experiments(metadata, found.items, revision) if by_experiment else {},
@@ -112,6 +114,13 @@ async def _table(request: Request, kind: Kind, title: str) -> Response:
         revision=revision,
         first_page=not token,
     )
+
+
+async def _rows(metadata: AsyncMetadata, query: TableQuery, found: Page) -> list[NestedRow]:
+    """Fold nested runs, unless that would hide the results of a search or a ranking."""
+    if query.kind != "execution" or query.filter or query.group or query.deleted or query.order != NEWEST:
+        return [NestedRow(each) for each in found.items]
+    return await nest_runs(metadata, found.items, found.revision)
 
 
 async def _run_query(metadata: AsyncMetadata, query: TableQuery, token: str) -> QueryResult:

@@ -38,6 +38,14 @@ function showSelection() {
   document.getElementById("chosen").textContent = every?.checked ? "All matching runs selected" : count ? `${count} selected` : "";
 }
 
+// A parent's row precedes those of its nested runs.
+function foldNestedRuns() {
+  for (const row of all("tr[data-parent]")) {
+    const fold = document.getElementById(`nested-${row.dataset.parent}`);
+    row.hidden = !fold.open || fold.closest("tr").hidden;
+  }
+}
+
 function showOffline(offline) {
   document.getElementById("away").hidden = !offline;
 }
@@ -80,6 +88,7 @@ async function refresh() {
   }
   if (own !== newestRefresh) return;
   localTimes(fresh);
+  paintSwatches(fresh);
   let complete = true;
   for (const part of all("main [id], #foot")) {
     const replacement = fresh.getElementById(part.id);
@@ -92,6 +101,7 @@ async function refresh() {
   }
   if (complete && fresh.body.dataset.live) document.body.dataset.live = fresh.body.dataset.live;
   showSelection();
+  foldNestedRuns();
   await drawCurves();
 }
 
@@ -164,6 +174,8 @@ function followMlflowLink() {
 document.addEventListener("DOMContentLoaded", () => {
   followMlflowLink();
   localTimes(document);
+  foldNestedRuns();
+  document.addEventListener("toggle", foldNestedRuns, true);
   showSelection();
   document.querySelector(".dialog [autofocus]")?.select();
   all("form.search").forEach(setUpTableSearch);

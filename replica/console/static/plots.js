@@ -1,8 +1,19 @@
 // Curves, scatter and parallel coordinates. Labels are user text and are escaped, since Plotly interprets markup.
 "use strict";
 
-// As the swatches in console.css.
-const COLOURS = ["#3b82f6", "#f97316", "#10b981", "#e11d48", "#8b5cf6", "#a16207", "#06b6d4", "#ec4899", "#84cc16", "#64748b"];
+const COLOURS = [
+  "#3b82f6", "#f97316", "#10b981", "#e11d48", "#8b5cf6", "#92550a", "#22d3ee", "#f9a8d4", "#84cc16", "#64748b",
+  "#facc15", "#d926c9", "#166534", "#3730a3", "#d6b48a", "#a5b4fc", "#881337", "#0e7490", "#86efac", "#808000",
+];
+
+// Beyond the palette, hues advance by the golden angle, so that none repeats.
+const colourAt = (index) => COLOURS[index] ?? `hsl(${Math.round(index * 137.5) % 360}, 65%, ${38 + (index % 3) * 14}%)`;
+
+function paintSwatches(within) {
+  for (const swatch of all("[data-colour]", within)) swatch.style.background = colourAt(Number(swatch.dataset.colour));
+}
+
+const element = (tag, properties) => Object.assign(document.createElement(tag), properties);
 
 const DARK = matchMedia("(prefers-color-scheme: dark)");
 
@@ -16,13 +27,12 @@ function layout(title, more) {
   return {
     title: { text: escapeHtml(title), font: { size: 14, color: colour("--text") }, x: 0.03, xanchor: "left" },
     paper_bgcolor: "transparent", plot_bgcolor: "transparent", font: { color: colour("--faint"), size: 11, family: style.fontFamily },
-    margin: { l: 48, r: 16, t: 40, b: 44 }, height: 300, legend: { orientation: "h", y: -0.22, yanchor: "top", tracegroupgap: 0 }, hovermode: "closest",
-    modebar: { bgcolor: "transparent", color: colour("--faint"), activecolor: colour("--link") },
+    margin: { l: 48, r: 16, t: title ? 40 : 10, b: 44 }, height: 300, showlegend: false, hoverlabel: { namelength: 60 }, hovermode: "closest",
     xaxis: { ...axis, ...xaxis }, yaxis: { ...axis, ...yaxis }, ...rest,
   };
 }
 
-const CONFIG = { displaylogo: false, responsive: true, modeBarButtons: [["zoom2d", "pan2d", "resetScale2d"]] };
+const CONFIG = { displayModeBar: false, responsive: true, showTips: false, doubleClick: "autosize" };
 
 // Plotly is several megabytes, so only a page that has something to draw loads it.
 let plotlyLoaded;
@@ -36,23 +46,23 @@ function loadPlotly() {
   });
 }
 
-// Values that were logged without steps all have the same one, and are drawn in the order of logging.
-const lacksSteps = (curve) => curve.steps.length > 1 && curve.steps[0] === curve.steps.at(-1);
+// Values that were logged without steps are drawn in the order of logging.
+const stepsOf = (curve) => curve.positions ?? curve.steps;
 
 function xValues(curve, axis) {
-  if (axis === "steps" || !curve.times) return lacksSteps(curve) ? curve.steps.map((_, at) => at) : curve.steps;
+  if (axis === "steps" || !curve.times) return stepsOf(curve);
   if (axis === "times") return curve.times.map((each) => (each ? new Date(each) : null));
   const first = curve.times.find((each) => each) || 0;
   return curve.times.map((each) => (each ? (each - first) / 1000 : null));
 }
 
-const colourOf = (curve) => COLOURS[curve.colour % COLOURS.length];
+const colourOf = (curve) => colourAt(curve.colour);
 
-function lines(curve, axis, showlegend) {
+function lines(curve, axis) {
   const colour = colourOf(curve), name = escapeHtml(curve.label), x = xValues(curve, axis);
   const own = { x, y: curve.values, name, mode: curve.points <= 20 ? "lines+markers" : "lines", line: { color: colour, width: 1.8 }, marker: { color: colour, size: 5 },
-    hovertemplate: "%{y:.6g} at %{x}<extra>%{fullData.name}</extra>", connectgaps: false, showlegend, legendgroup: `${curve.colour}` };
-  const faint = { ...own, showlegend: false, hoverinfo: "skip", hovertemplate: null };
+    hovertemplate: "%{y:.6g} at %{x}<extra>%{fullData.name}</extra>", connectgaps: false };
+  const faint = { ...own, hoverinfo: "skip", hovertemplate: null };
   if (curve.low) {
     const edge = { ...faint, mode: "lines", line: { width: 0 } };
     return [{ ...edge, y: curve.low }, { ...edge, y: curve.high, fill: "tonexty", fillcolor: `${colour}30` }, own];
@@ -62,19 +72,21 @@ function lines(curve, axis, showlegend) {
 
 const SUBTITLES = { steps: "step", times: "", elapsed: "seconds" };
 
-function drawPlot(box, { metric, curves }, { axis, log }, several) {
-  const nonFinite = curves.reduce((sum, each) => sum + each.non_finite, 0);
-  const title = metric + (nonFinite ? ` (${nonFinite} non-finite values)` : "");
+function drawPlot(panel, { metric, curves }, { axis, log }) {
+  const box = panel.querySelector(".plot"), nonFinite = curves.reduce((sum, each) => sum + each.non_finite, 0);
+  panel.querySelector("b").textContent = metric + (nonFinite ? ` (${nonFinite} non-finite values)` : "");
   const scale = log ? "log" : "linear", uirevision = `${metric} ${axis} ${log}`;
+  const height = panel.matches(".enlarged") ? Math.max(360, Math.round(innerHeight * 0.7)) : 300;
+  box.style.height = `${height}px`;
   box.dataset.points = curves.reduce((sum, each) => sum + each.points, 0);
   if (curves.every((each) => each.points === 1)) {
     const positions = curves.map((_, at) => at), names = curves.map((each) => escapeHtml(each.label));
     const bars = { type: "bar", orientation: "h", y: positions, x: curves.map((each) => each.values[0]), marker: { color: curves.map(colourOf) },
       texttemplate: "%{x:.4g}", hovertext: names, hovertemplate: "%{x:.6g}<extra>%{hovertext}</extra>" };
-    return Plotly.react(box, [bars], layout(title, { xaxis: { type: scale }, yaxis: { tickvals: positions, ticktext: names, ticklabelstandoff: 6, autorange: "reversed", showgrid: false, zeroline: false }, bargap: 0.35, uirevision }), CONFIG);
+    return Plotly.react(box, [bars], layout("", { height, xaxis: { type: scale }, yaxis: { tickvals: positions, ticktext: curves.map(({ label }) => escapeHtml(label.length > 24 ? `${label.slice(0, 11)}…${label.slice(-12)}` : label)), ticklabelstandoff: 6, autorange: "reversed", showgrid: false, zeroline: false }, bargap: 0.35, uirevision }), CONFIG);
   }
-  const subtitle = axis === "steps" && curves.every(lacksSteps) ? "order of logging" : SUBTITLES[axis];
-  return Plotly.react(box, curves.flatMap((each) => lines(each, axis, several)), layout(title, { xaxis: { title: { text: subtitle, standoff: 4 } }, yaxis: { type: scale }, uirevision }), CONFIG);
+  const subtitle = axis === "steps" && curves.every((each) => each.positions) ? "order of logging" : SUBTITLES[axis];
+  return Plotly.react(box, curves.flatMap((each) => lines(each, axis)), layout("", { height, xaxis: { title: { text: subtitle, standoff: 4 } }, yaxis: { type: scale }, uirevision }), CONFIG);
 }
 
 const URL_CHARACTERS_MAX = 6000; // nginx refuses a request line of more than 8 KiB
@@ -94,6 +106,91 @@ async function fetchPlots(source, metrics, smoothing) {
   return answers.flat();
 }
 
+function showPlotProblem(error) {
+  Object.assign(document.getElementById("plot-problem"), { hidden: false, textContent: `The curves could not be loaded: ${error.message}` });
+}
+
+// Returns the steps that cover an interval of the x axis, from the point before it to the point after it.
+function stepsInView(curves, axis, interval) {
+  const [low, high] = interval.map((bound) => (axis === "times" ? new Date(String(bound).replace(" ", "T")) : bound));
+  const bounds = curves.flatMap((curve) => {
+    const x = xValues(curve, axis), steps = stepsOf(curve);
+    const first = x.findIndex((each) => each >= low), last = x.findLastIndex((each) => each <= high);
+    return first < 0 || last < 0 ? [] : [steps[Math.max(0, first - 1)], steps[Math.min(steps.length - 1, last + 1)]];
+  });
+  return bounds.length ? [Math.min(...bounds), Math.max(...bounds)] : null;
+}
+
+function spliceDetail(curve, detail) {
+  if (!detail) return curve;
+  const steps = stepsOf(curve), inner = stepsOf(detail), spliced = { ...curve };
+  const start = steps.findLastIndex((each) => each < inner[0]) + 1, end = steps.findLastIndex((each) => each <= inner.at(-1)) + 1;
+  for (const field of ["steps", "positions", "times", "values", "smooth"]) {
+    if (curve[field] && detail[field]) spliced[field] = [...curve[field].slice(0, start), ...detail[field], ...curve[field].slice(end)];
+  }
+  return spliced;
+}
+
+const hiddenCurves = new Set();
+const keyOf = (curve) => curve.run ?? curve.label;
+
+// Draws a panel's overview, with more points in the interval that it is zoomed to.
+async function drawPanel(panel) {
+  if (!panel.overview) return;
+  const { plot: { metric, curves: every }, settings, source } = panel.overview, box = panel.querySelector(".plot"), own = ++panel.drawings;
+  const view = box.layout?.uirevision === `${metric} ${settings.axis} ${settings.log}` ? box.layout : {};
+  panel.querySelector(".reset").hidden = view.xaxis?.autorange !== false && view.yaxis?.autorange !== false;
+  let curves = every.filter((each) => !hiddenCurves.has(keyOf(each)));
+  const downsampled = curves.filter((each) => each.run && each.points > each.steps.length);
+  const zoom = view.xaxis?.autorange === false && stepsInView(downsampled, settings.axis, view.xaxis.range);
+  if (zoom) {
+    const [detail] = await fetchPlots(`${source}&zoom=${zoom}`, [metric], settings.smoothing);
+    if (own !== panel.drawings) return;
+    curves = curves.map((curve) => spliceDetail(curve, detail.curves.find((each) => each.run === curve.run)));
+  }
+  const state = JSON.stringify([metric, curves, settings, DARK.matches, box.clientWidth, panel.className]), isNew = !box.drawn;
+  if (box.drawn === state) return;
+  box.drawn = state;
+  await drawPlot(panel, { metric, curves }, settings);
+  if (isNew) box.on("plotly_relayout", debounce(() => redrawPanel(panel), 100));
+}
+
+const redrawPanel = (panel) => drawPanel(panel).catch(showPlotProblem);
+
+function createPanel() {
+  const panel = element("figure", { drawings: 0 }), caption = element("figcaption"), box = element("div", { className: "plot" });
+  const reset = element("button", { className: "reset", textContent: "Reset zoom", hidden: true });
+  const enlarge = element("button", { className: "enlarge", textContent: "Enlarge" });
+  reset.onclick = () => Plotly.relayout(box, { "xaxis.autorange": true, "yaxis.autorange": true });
+  enlarge.onclick = async () => {
+    enlarge.textContent = panel.classList.toggle("enlarged") ? "Shrink" : "Enlarge";
+    await redrawPanel(panel);
+    panel.scrollIntoView({ block: "nearest" });
+  };
+  caption.append(element("b"), reset, enlarge);
+  panel.append(caption, box);
+  return panel;
+}
+
+// One legend serves all plots. A click hides or shows a curve in each of them.
+function drawLegend(plots) {
+  const legend = document.getElementById("legend");
+  const curves = [...new Map(plots.flatMap((plot) => plot.curves).map((each) => [keyOf(each), each])).values()].sort((a, b) => a.colour - b.colour);
+  const state = JSON.stringify(curves.map(({ label, colour }) => [label, colour]));
+  if (legend.drawn === state) return;
+  legend.drawn = state;
+  legend.replaceChildren(...curves.map((curve) => {
+    const key = keyOf(curve), button = element("button", { title: curve.label, ariaPressed: !hiddenCurves.has(key) });
+    button.append(element("span", { className: "swatch", style: `background: ${colourOf(curve)}` }), curve.label);
+    button.onclick = () => {
+      if (!hiddenCurves.delete(key)) hiddenCurves.add(key);
+      button.ariaPressed = !hiddenCurves.has(key);
+      all("#plots figure").forEach(redrawPanel);
+    };
+    return button;
+  }));
+}
+
 let newestDrawing = 0;
 async function drawCurves() {
   const place = document.getElementById("plots");
@@ -102,23 +199,23 @@ async function drawCurves() {
   const settings = { axis: form.axis.value, log: form.log.checked, smoothing: form.smoothing.value };
   form.querySelector("output").textContent = settings.smoothing;
   const { source } = place.dataset, metrics = JSON.parse(place.dataset.metrics);
-  while (place.children.length < metrics.length) place.append(Object.assign(document.createElement("div"), { className: "plot" }));
-  for (const box of [...place.children].slice(metrics.length)) {
-    window.Plotly?.purge(box);
-    box.remove();
+  while (place.children.length < metrics.length) place.append(createPanel());
+  for (const panel of [...place.children].slice(metrics.length)) {
+    window.Plotly?.purge(panel.querySelector(".plot"));
+    panel.remove();
   }
   if (!metrics.length) return;
   try {
     const [plots] = await Promise.all([fetchPlots(source, metrics, settings.smoothing), loadPlotly()]);
+    if (own !== newestDrawing) return;
     problem.hidden = true;
+    if (/%2C|group=/.test(source)) drawLegend(plots);
     for (const [at, plot] of plots.entries()) {
       if (own !== newestDrawing) return;
-      const box = place.children[at], state = JSON.stringify([plot, settings, DARK.matches, box.clientWidth]);
-      if (box.drawn !== state) await drawPlot(box, plot, settings, /%2C|group=/.test(source));
-      box.drawn = state;
+      await drawPanel(Object.assign(place.children[at], { overview: { plot, settings, source } }));
     }
   } catch (error) {
-    Object.assign(problem, { hidden: false, textContent: `The curves could not be loaded: ${error.message}` });
+    showPlotProblem(error);
   }
 }
 
@@ -129,7 +226,7 @@ async function drawAxes() {
   let { runs, columns } = JSON.parse(source.textContent);
   const form = document.getElementById("scatter-controls");
   const x = columns[form.x.value], y = columns[form.y.value];
-  const colours = runs.map((_, at) => COLOURS[at % COLOURS.length]);
+  const colours = runs.map((_, at) => colourAt(at));
   Plotly.react("scatter", [{ x: x.values, y: y.values, text: runs.map(escapeHtml), mode: "markers", marker: { size: 10, color: colours },
     hovertemplate: "%{text}<br>%{x}, %{y}<extra></extra>" }],
     layout(`${y.name} by ${x.name}`, { xaxis: { title: { text: escapeHtml(x.name) } }, yaxis: { title: { text: escapeHtml(y.name) } } }), CONFIG);
@@ -159,6 +256,7 @@ document.addEventListener("DOMContentLoaded", () => {
       drawCurves();
     }, 120));
   }
+  paintSwatches(document);
   drawCurves();
   drawAxes();
   document.getElementById("scatter-controls")?.addEventListener("input", drawAxes);

@@ -1,6 +1,7 @@
 """Revocation and artifact confinement in the console and MLflow's API."""
 
 import asyncio
+from contextlib import ExitStack
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -17,6 +18,7 @@ from tests.integration.access.support import add_user, authorization, console_cl
 from tests.support.mlflow import console_process, mlflow_python, run_script
 from tests.support.mlflow_routes import API, FILES, READS, Scenario
 from tests.support.nodes import nodes
+from tests.support.s3 import s3_server
 
 ROOT, ANN, BOB = (password_token(name, "secret") for name in ("root", "ann", "bob"))
 
@@ -198,3 +200,28 @@ print(open(mlflow.artifacts.download_artifacts("models:/net/1", dst_path="copy")
             return run_script(python, script, console.url, cwd=tmp_path, **login)
 
     assert await asyncio.to_thread(run, mlflow_python()) == "content\n"
+
+
+@pytest.mark.peers
+@pytest.mark.timeout(600)
+async def test_presigned_transfers_obey_roles_and_prefixes(site, tmp_path_factory, monkeypatch):
+    await add_user(site.admin.auth, "reader", "read", "a/")
+    reader, routes = password_token("reader", "secret"), FILES.removesuffix("/artifacts")
+    upload = {"path": "new", "upload_id": "1", "parts": [{"part_number": 1, "etag": "1"}]}
+    with ExitStack() as stack:
+        url = await asyncio.to_thread(stack.enter_context, s3_server(tmp_path_factory.mktemp("s3")))
+        monkeypatch.setitem(pytest.importorskip("fsspec.config").conf, "s3", {"endpoint_url": url})
+        async with console_client(site.address, "s3://models", prefix="a/") as client:
+            own, other = await upload_to_new_run(client, ANN), "stores/other/weights"
+            (await client.put(f"{FILES}/{other}", headers=authorization(ROOT))).raise_for_status()
+            for token, path, read, write in [
+                (ANN, own, 200, 200),
+                (reader, own, 200, 403),
+                (ANN, other, 403, 403),
+                (BOB, own, 403, 403),
+            ]:
+                client.headers.update(authorization(token))
+                assert (await client.get(f"{routes}/presigned/{path}")).status_code == read
+                for call in ("create",) if write == 200 else ("create", "complete", "abort"):
+                    response = await client.post(f"{routes}/mpu/{call}/{path.removesuffix('/weights')}", json=upload)
+                    assert response.status_code == write

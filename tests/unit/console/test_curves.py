@@ -69,3 +69,34 @@ async def test_a_curve_with_negative_steps_is_drawn_alone_and_as_a_mean(console,
         for page in (f"/curves.json?runs={run.id}", "/means.json?group=name"):
             (plot,) = (await console.get(f"{page}&metric=loss")).json()["plots"]
             assert plot["curves"][0]["steps"] == steps[steps.index(step) :]
+
+
+@pytest.mark.parametrize("count", [10_000, 30_000])
+@pytest.mark.parametrize("axis", ["steps", "positions"])
+async def test_a_spike_stays_in_place_and_zooming_shows_every_point(console, count, axis):
+    api = "/api/2.0/mlflow/runs"
+    run_id = (await console.post(f"{api}/create", json={"experiment_id": "0"})).json()["run"]["info"]["run_id"]
+    for first in range(0, count, 1000):
+        points = [
+            {
+                "key": "m",
+                "value": 9 if at == 7000 else 1 / (at + 1),
+                "timestamp": at + 1,
+                "step": at * (axis == "steps"),
+            }
+            for at in range(first, first + 1000)
+        ]
+        await console.post(f"{api}/log-batch", json={"run_id": run_id, "metrics": points})
+    await console.post(f"{api}/update", json={"run_id": run_id, "status": "FINISHED"})
+    url = f"/curves.json?runs={(await console.md.by_external_id(run_id)).id}"
+
+    async def drawn(source):
+        return (await console.get(f"{source}&metric=m")).json()["plots"][0]["curves"]
+
+    (whole,), (detail,) = await drawn(url), await drawn(f"{url}&zoom=7001,7500&smoothing=0.5")
+    assert (whole[axis][whole["values"].index(9)], whole[axis][-1]) == (7000, count - 1)
+    assert detail[axis] == list(range(7001, 7501))
+    assert detail["smooth"][0] == pytest.approx(9 / 4, abs=0.01)
+    assert await drawn(f"{url}&zoom=-9,-1") == []
+    assert (await drawn("/means.json?group=name"))[0]["steps"][-1] > 0.99 * count
+    assert (await console.get(f"{url}&zoom=2,1")).status_code == 400

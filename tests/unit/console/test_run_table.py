@@ -205,3 +205,17 @@ async def test_an_interrupted_export_says_so_in_its_last_line(console, monkeypat
     assert "This export is incomplete" in await anext(lines)
     with pytest.raises(Unavailable):
         await anext(lines)
+
+
+async def test_nested_runs_follow_their_parent_even_if_it_is_on_another_page(console):
+    start = console.md.execution
+    async with (
+        start("synod.run") as top,
+        start("synod.run", parent=top.id) as middle,
+        start("synod.run", parent=middle.id),
+    ):
+        pass
+    for query, parents in [("", [top, middle]), ("rows=1", [middle]), ("order=name", [])]:
+        page = (await console.get(f"/runs?{query}")).text
+        expected = [str(parent.id) for parent in parents]
+        assert re.findall(r'data-parent="(\d+)', page) == re.findall(r'id="nested-(\d+)', page) == expected
