@@ -141,7 +141,7 @@ class S3Transfers:
 
 def _choose_version_4(signature_version: object, **_event: object) -> str | None:
     """Override botocore, which presigns with signature version 2 in old regions. New buckets refuse that."""
-    return "s3v4-query" if signature_version == "s3v4-query" else None
+    return "s3v4-query" if signature_version in {"s3-query", "v4-query", "s3v4-query"} else None
 
 
 class StreamedUpload:
