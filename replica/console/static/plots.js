@@ -83,10 +83,10 @@ function drawPlot(panel, { metric, curves }, { axis, log }) {
     const positions = curves.map((_, at) => at), names = curves.map((each) => escapeHtml(each.label));
     const bars = { type: "bar", orientation: "h", y: positions, x: curves.map((each) => each.values[0]), marker: { color: curves.map(colourOf) },
       texttemplate: "%{x:.4g}", hovertext: names, hovertemplate: "%{x:.6g}<extra>%{hovertext}</extra>" };
-    return Plotly.react(box, [bars], layout("", { height, xaxis: { type: scale }, yaxis: { tickvals: positions, ticktext: curves.map(({ label }) => escapeHtml(label.length > 24 ? `${label.slice(0, 11)}…${label.slice(-12)}` : label)), ticklabelstandoff: 6, autorange: "reversed", showgrid: false, zeroline: false }, bargap: 0.35, uirevision }), CONFIG);
+    return Plotly.react(box, [bars], layout("", { height, autosize: true, xaxis: { type: scale }, yaxis: { tickvals: positions, ticktext: curves.map(({ label }) => escapeHtml(label.length > 24 ? `${label.slice(0, 11)}…${label.slice(-12)}` : label)), ticklabelstandoff: 6, autorange: "reversed", showgrid: false, zeroline: false }, bargap: 0.35, uirevision }), CONFIG);
   }
   const subtitle = axis === "steps" && curves.every((each) => each.positions) ? "order of logging" : SUBTITLES[axis];
-  return Plotly.react(box, curves.flatMap((each) => lines(each, axis)), layout("", { height, xaxis: { title: { text: subtitle, standoff: 4 } }, yaxis: { type: scale }, uirevision }), CONFIG);
+  return Plotly.react(box, curves.flatMap((each) => lines(each, axis)), layout("", { height, autosize: true, xaxis: { title: { text: subtitle, standoff: 4 } }, yaxis: { type: scale }, uirevision }), CONFIG);
 }
 
 const URL_CHARACTERS_MAX = 6000; // nginx refuses a request line of more than 8 KiB
