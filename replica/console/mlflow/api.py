@@ -106,7 +106,8 @@ class MlflowApi:
     ) -> None:
         self._visitor_of = visitor_of
         self._clients = ClientPool(admit, trees.root)
-        self._root, self._proxy = trees.root, ArtifactProxy(trees)
+        self._proxy = ArtifactProxy(trees)
+        self._presigned = PresignedTransfers(self._proxy, trees.root, trees.root.s3) if trees.root.s3 else None
         self._exact: dict[tuple[str, str], Handler] = {}
         self._patterns: list[tuple[str, re.Pattern[str], Handler]] = []
         for method, path, handler in self.handlers():
@@ -135,6 +136,8 @@ class MlflowApi:
 
     async def close(self) -> None:
         """Close the connections to the store."""
+        if self._presigned is not None:
+            await self._presigned.close()
         await self._clients.close()
 
     def handlers(self) -> Iterator[tuple[str, str, Handler]]:
@@ -142,8 +145,8 @@ class MlflowApi:
         for endpoint in self._endpoints():
             yield endpoint.method, f"/api/{endpoint.version}/mlflow/{endpoint.path}", _json_handler(endpoint)
         yield "POST", "/v1/traces", export_spans
-        if self._root.s3 is not None:
-            for endpoint in PresignedTransfers(self._proxy, self._root, self._root.s3).endpoints():
+        if self._presigned is not None:
+            for endpoint in self._presigned.endpoints():
                 yield endpoint.method, f"/api/2.0/mlflow-artifacts/{endpoint.path}", _json_handler(endpoint)
         yield "GET", _PROXY, self._list
         yield "GET", _PROXY + "/{path:path}", self._download

@@ -7,13 +7,16 @@ path, and S3 accepts an upload's id only with the key that it was created for.
 from __future__ import annotations
 
 import asyncio
+import hashlib
+import logging
 import ntpath
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from replica.console.artifacts.responses import content_disposition
-from replica.console.artifacts.root import ArtifactRoot, check_path, join
+from replica.console.artifacts.root import BLOCK_BYTES, ArtifactRoot, check_path, join
 from replica.console.artifacts.scope import ArtifactScope
 from replica.console.mlflow.endpoint import Endpoint
 from replica.console.mlflow.proxy import ArtifactProxy
@@ -27,6 +30,11 @@ if TYPE_CHECKING:
 
 UNSUPPORTED: Final = "Multipart upload is not supported for the current artifact repository: presigned URLs need S3."
 """MLflow 2's client falls back to a plain upload only if the message starts with the words before the colon."""
+
+DIGEST_WAIT_S: Final = 5.0
+"""How long completing an upload waits for the digest. A longer read continues in the background."""
+
+_LOG: Final = logging.getLogger(__name__)
 
 
 class _Part(msgspec.Struct, frozen=True):
@@ -58,6 +66,13 @@ class PresignedTransfers:
 
     def __init__(self, proxy: ArtifactProxy, root: ArtifactRoot, s3: S3Transfers) -> None:
         self._proxy, self._root, self._s3 = proxy, root, s3
+        self._hashing: set[asyncio.Task[None]] = set()
+
+    async def close(self) -> None:
+        """Stop computing digests."""
+        for task in self._hashing:
+            task.cancel()
+        await asyncio.gather(*self._hashing, return_exceptions=True)
 
     def endpoints(self) -> tuple[Endpoint, ...]:
         """Return the routes below ``mlflow-artifacts/``."""
@@ -85,7 +100,24 @@ class PresignedTransfers:
         record = await self._proxy.authorize_upload(store, request.target)
         await asyncio.to_thread(self._root.check_new_file, request.target)
         await asyncio.to_thread(self._s3.complete, request.target, upload, [part.etag for part in parts])
-        await record("")  # reading the file back for its digest would outlast the client's timeout
+        await record("")
+        task = asyncio.create_task(self._record_digest(request.target, record))
+        self._hashing.add(task)
+        task.add_done_callback(self._hashing.discard)
+        await asyncio.wait([task], timeout=DIGEST_WAIT_S)
+
+    async def _record_digest(self, path: str, record: Callable[[str], Awaitable[None]]) -> None:
+        """Read a file back for the digest that native downloads check, unless it is replaced meanwhile."""
+        try:
+            etag, size = await asyncio.to_thread(self._s3.version, path)
+            digest = hashlib.sha256()
+            for start in range(0, size, BLOCK_BYTES):
+                block = await asyncio.to_thread(self._s3.read, path, start, min(size, start + BLOCK_BYTES))
+                await asyncio.to_thread(digest.update, block)
+            if await asyncio.to_thread(self._s3.version, path) == (etag, size):
+                await record(f"sha256:{digest.hexdigest()}")
+        except Exception:  # noqa: BLE001 - no request is left to report it to
+            _LOG.exception("%r is stored, but its digest was not recorded", path)
 
     async def _abort(self, store: MlflowStore, request: _Upload) -> None:
         path = await self._authorize(store, request)

@@ -78,6 +78,8 @@ async def test_spans_are_written_read_and_removed(proxy, s3_url):
     assert len((await client.get(identity))["spans"]) == len(span_files()) == 2
     await client.post("traces/delete-traces", {"experiment_id": "0", "request_ids": [identity]})
     assert not span_files()
+
+
 def parts_in_progress(s3_url, path):
     """Return the number of stored parts of each unfinished upload to a path."""
     with closing(s3_client(s3_url)) as s3:
@@ -130,9 +132,11 @@ async def test_an_unfinished_presigned_upload_is_removed(proxy, s3_url, monkeypa
 
 @pytest.mark.usefixtures("proxy")
 @pytest.mark.parametrize("presigned", [True, False])
-async def test_the_stock_client_transfers_a_run(secured, tmp_path, presigned):
+async def test_the_stock_client_transfers_a_run(secured, tmp_path, monkeypatch, s3_url, presigned):
+    monkeypatch.setattr("replica.console.mlflow.presigned.DIGEST_WAIT_S", None)
     program = Path(__file__).parents[1] / "mlflow/programs/transfer_files.py"
     environment = {f"MLFLOW_ENABLE_PROXY_MULTIPART_{way}": str(presigned) for way in ("UPLOAD", "DOWNLOAD")}
+    environment["MLFLOW_MULTIPART_UPLOAD_CHUNK_SIZE"] = str(16 << 20)
     environment |= {"MLFLOW_MULTIPART_UPLOAD_MINIMUM_FILE_SIZE": "1000", "MLFLOW_TRACKING_TOKEN": "write-secret"}
     async with (
         served(secured, artifacts="s3://models/team") as home,
@@ -141,6 +145,8 @@ async def test_the_stock_client_transfers_a_run(secured, tmp_path, presigned):
         output = await asyncio.to_thread(run_script, mlflow_python(), program, home, cwd=tmp_path, **environment)
         md = AsyncMetadata(store)
         file = (await md.files(await md.by_external_id(output.split()[-1])))["large.bin"]
-    assert bool(file.digest) != presigned
+    with closing(s3_client(s3_url)) as s3:
+        etag = s3.head_object(Bucket=BUCKET, Key=file.uri.removeprefix(f"s3://{BUCKET}/"))["ETag"]
+    assert etag.endswith('-2"' if presigned else '-3"')  # the client's parts are larger than the console's
     fetched = await asyncio.to_thread(download, file.uri, file.digest, file.custom, tmp_path / "native")
     assert fetched.read_bytes() == (tmp_path / "up/large.bin").read_bytes()
