@@ -132,7 +132,7 @@ async def test_a_browser_runs_no_uploaded_file(proxy, name, media_type):
     await proxy.http.put(f"{PROXY}/{name}", content=b"<script>alert(1)</script>")
     headers = (await proxy.http.get(f"{PROXY}/{name}")).headers
     assert headers["content-security-policy"].startswith("sandbox;")
-    assert headers["content-disposition"] == f"attachment; filename={name}"
+    assert headers["content-disposition"].split("; ") == ["attachment", f"filename={name}"]
     assert headers["content-type"].partition(";")[0] == media_type
 
 
