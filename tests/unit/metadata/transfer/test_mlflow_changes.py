@@ -91,7 +91,7 @@ async def bring_interrupted(store, place, writes):
             return None
 
 
-@pytest.mark.parametrize("writes", [1000, 2], ids=["whole", "interrupted"])
+@pytest.mark.parametrize("writes", [1000, pytest.param(2, marks=pytest.mark.heavy)], ids=["whole", "interrupted"])
 @pytest.mark.parametrize("script", [EDITS, SWAPS, RECREATION], ids=["edits", "swaps", "recreation"])
 async def test_a_repeated_import_ends_like_a_first_one(store, place, script, writes):
     change(place, script)
