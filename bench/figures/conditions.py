@@ -61,6 +61,7 @@ def require_optimised() -> None:
 
 def require_quiet() -> None:
     """Wait for a second in which the CPUs are nearly idle, or refuse the machine."""
+    cores = 0.0
     for _ in range(QUIET_TIMEOUT_S):
         cores = sum(psutil.cpu_percent(interval=1, percpu=True)) / 100
         if cores <= BUSY_CORES:

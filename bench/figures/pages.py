@@ -65,7 +65,8 @@ def render(saved: Mapping[str, Saved], root: Path, target: Path, *, mixed: bool 
         raise FiguresError("there are no saved results; run `make figures`, or name their directory with --into")
     if target == root and any(result.record.trial for result in saved.values()):
         raise FiguresError("these are results of a trial, which stay out of the manual; pass --trial")
-    regions, problems = {"provenance": _provenance(saved, mixed=mixed)}, []
+    regions = {"provenance": _provenance(saved, mixed=mixed)}
+    problems: list[str] = []
 
     def attempt(name: str, build: Callable[..., _Content]) -> _Content | None:
         sources = SOURCES.get(name, (name,))
@@ -78,7 +79,8 @@ def render(saved: Mapping[str, Saved], root: Path, target: Path, *, mixed: bool 
             problems.append(f"{name} has an incomplete result: {error!r}")
             return None
 
-    for name, build in (TABLES | {"headline": _headline, "failover": _failover, "summary": _summary}).items():
+    others: dict[str, Callable[..., str]] = {"headline": _headline, "failover": _failover, "summary": _summary}
+    for name, build in (TABLES | others).items():
         text = attempt(name, build)
         if text and name in TABLES:
             commands = "\n".join(saved[source].record.command for source in SOURCES.get(name, (name,)))

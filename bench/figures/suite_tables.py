@@ -112,7 +112,7 @@ def advice(*scenarios: Saved) -> str:
                     (scenario, protocol, measured_ms, predicted_ms, f"{errors[-1]:+.0%}", verdict(points[protocol]))
                 )
     header = ("workload", "protocol", "mean ms", "predicted", "error", "verdict")
-    return f"{table(header, rows)}\n\n{_model_error(errors)} {_shaping(view)}"
+    return f"{table(header, rows)}\n\n{_model_error(errors)} {_shaping(scenarios[0].experiments[0])}"
 
 
 def conflicts(saved: Saved) -> str:

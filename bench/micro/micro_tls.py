@@ -43,7 +43,7 @@ def measure(arguments: argparse.Namespace) -> dict[str, Any]:
         for name in ("plain", "tls", *(["tls and token"] if arguments.tokens else [])):
             node = {"security": {"tokens": str(file)}} if "token" in name else {}
             cluster = stack.enter_context(scratch_cluster(tls=name != "plain", node=node, wait="token" not in name))
-            options = {"token": token} if "token" in name else {}
+            options: dict[str, Any] = {"token": token} if "token" in name else {}
             if cluster.layout.tls:
                 access = cluster.access
                 options |= {
