@@ -144,18 +144,15 @@ def _failover(_: Saved) -> str:
 
 
 def _summary(etcd: Saved, own_client: Saved, faults: Saved, keys: Saved) -> str:
-    if failed := [saved.record.command for saved in (etcd, own_client, faults) if saved.record.error]:
-        raise ValueError(f"the summary has no verdicts, and runs failed in {failed[0]}")
     views = {view.name: view for saved in (etcd, own_client, faults) for view in saved.experiments}
+    if any(run.verdict.bad for view in views.values() for run in view.runs):
+        raise ValueError("a run violated consistency, and the summary has no verdicts")
     rows = []
-    for client, experiment, target in (
-        ("etcd's client", "put", "gateway"),
-        ("Synod's batching client", "own-client", "synod"),
-    ):
+    for client, experiment in (("etcd's client", "put"), ("Synod's batching client", "own-client")):
         for in_flight in (1, 512):
             points = suite_tables.points_at(views[experiment], in_flight)
             label = f"puts/s relative to etcd: {client}, {in_flight} in flight"
-            rows.append((label, suite_tables.throughput_ratio(points[target], points["etcd"])))
+            rows.append((label, suite_tables.throughput_ratio(points["synod"], points["etcd"])))
     rows.append(("pause when the leader is killed", f"{numbers(views['kill-leader'].runs[0].faults[0].pause_ms)} ms"))
     rows.append(("backup of a million keys", f"{keys.output['backup']:.1f} s"))
     return table(("three replicas on one machine", "measured (95 % interval)"), rows)

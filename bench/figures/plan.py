@@ -38,11 +38,11 @@ def _mlflow(name: str, estimate_s: int, arguments: str, trial: str = "--runs 50"
     return Measurement(name, estimate_s, command, f"{trial} --repetitions 1", ("MLflow", "PostgreSQL"))
 
 
-def _advice(workload: str, topology: str, *protocols: str) -> Measurement:
+def _advice(workload: str, topology: str, *protocols: str, users: int = 3) -> Measurement:
     command = (
         f"synod advise --for metadata --workload {workload} --topology {topology} --protocol {','.join(protocols)} "
         f"--measure --top {len(protocols)} --seconds 5 --repetitions 2 --survive-regions 0 --driver process "
-        "--into DIR --json"
+        f"--users {users} --into DIR --json"
     )
     return Measurement(f"{workload}-{topology}", 27 * len(protocols), command, "--top 1 --seconds 3")
 
@@ -71,7 +71,7 @@ PLAN: Final = (
     Measurement("regions", 130, _suite("wan", "wan5") + " --repetitions 1 --seconds 8", "--scale 0.3 --seconds 2"),
     _advice("team", "wan3", "multipaxos", "bodega", "mencius"),
     _advice("serving", "wan3", "multipaxos", "bodega"),
-    _advice("team", "offices", "multipaxos", "bodega"),
+    _advice("team", "offices", "multipaxos", "bodega", users=12),  # enough samples of the rare calls
     _mlflow("run-table", 130, "runs --runs 10000 --repetitions 2"),
     _mlflow("traces", 90, "traces --traces 2000 --repetitions 5", "--traces 100"),
     Measurement("tls", 50, f"{_MICRO}micro_tls --tokens --seconds 1.5 --repetitions 6 --json", _ONCE),

@@ -34,7 +34,7 @@ def like_for_like(saved: Saved) -> str:
     for view in saved.experiments:
         for callers in view.values:
             points = points_at(view, callers)
-            both = points["gateway"], points["etcd"]
+            both = points["synod"], points["etcd"]
             rates = ", ".join(mean_text(point.throughput) for point in both)
             cpu = numbers(*(point.cpu_us(generator=False) for point in both))
             memory = numbers(*(point.memory_mb for point in both))
