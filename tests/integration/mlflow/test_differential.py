@@ -152,12 +152,12 @@ RUN_FIELDS = """{
 }"""
 GRAPHQL_QUERIES = [
     '{ mlflowGetRun(input: {runId: "<run>"}) { apiError { code } run ' + RUN_FIELDS + "} }",
-    'mutation { mlflowSearchRuns(input: {experimentIds: ["<exp>"], runViewType: ALL}) { runs ' + RUN_FIELDS + "} }",
+    'mutation { mlflowSearchRuns(input: {experimentIds: ["<exp>"]}) { runs ' + RUN_FIELDS + "} }",
     'mutation { mlflowSearchDatasets(input: {experimentIds: ["<exp>"]}) { datasetSummaries { name context } } }',
     '{ mlflowGetExperiment(input: {experimentId: "<exp>"}) { experiment { name effectiveTraceArchivalRetention } } }',
     '{ mlflowListArtifacts(input: {runId: "<run>"}) { nextPageToken files { path isDir fileSize } } }',
     """{ mlflowSearchModelVersions(input: {filter: "name = 'ui'", maxResults: 5}) { modelVersions { version } } }""",
-    """{ mlflowGetMetricHistoryBulkInterval(input: {runIds: ["<run>", "<longer>"], metricKey: "m", maxResults: 5})
+    """{ mlflowGetMetricHistoryBulkInterval(input: {runIds: ["<run>", "<longer>"], metricKey: "m"})
       { metrics { step value timestamp } } }""",
     '{ mlflowGetRun(input: {runId: "absent"}) { run { __typename } } }',
     "{ unknown }",
@@ -184,6 +184,8 @@ def web_ui_outcomes(server):
     for path in ("a", "./a", "absent", "../a"):
         response = server.client.get("/model-versions/get-artifact", params={"name": "ui", "version": 1, "path": path})
         yield response.text if response.is_success else response.status_code
+    sample = {"run_ids": ["<run>", "<longer>"], "metric_key": "m", "max_results": 5}
+    yield server.call(Call("GET", "metrics/get-history-bulk-interval", sample))
     for template in GRAPHQL_QUERIES:
         query = re.sub(r"<\w+>", lambda symbol: server.ids[symbol[0]], template)
         response = server.client.post("/graphql", json={"query": query}).json()
