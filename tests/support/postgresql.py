@@ -23,7 +23,7 @@ def postgresql_server(*, fsync=False):
     """Run a server with an empty database, and yield its SQLAlchemy URL."""
     if not (PROGRAMS / "postgres").exists():
         pytest.skip("needs PostgreSQL: run `make peers PEERS_ARGS=postgresql`")
-    user = None if os.geteuid() else "nobody"  # it refuses to run as root
+    user = None if os.geteuid() else 65534  # it refuses to run as root
     (port,) = free_ports(1)
     with tempfile.TemporaryDirectory(prefix="synod-postgresql-") as name:  # pytest's directories are private
         directory, log = Path(name), Path(name, "server.log")

@@ -1,4 +1,4 @@
-"""Traces in an export. They carry their spans and attachments, which no URI names."""
+"""Traces in an export. They carry their spans and media, which no URI names."""
 
 from __future__ import annotations
 

@@ -144,7 +144,7 @@ class RunImporter:
         if merge.is_first and here.state == RUNNING:  # without a baseline, an end is still no conflict
             ours["status"] = None
         changes = await merge.begin(label, ours, _to_fields(info, tags))
-        attributes = {name: changes[name] for name in _MUTABLE if name in changes}
+        attributes: dict[str, Any] = {name: changes[name] for name in _MUTABLE if name in changes}
         if has_moved(current.artifact_uri, info.artifact_uri, row["artifact_uri"]):
             attributes["artifact_uri"] = info.artifact_uri
         if attributes:

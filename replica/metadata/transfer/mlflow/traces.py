@@ -1,4 +1,4 @@
-"""Import of traces with their spans, attachments, assessments and links. They keep their ids."""
+"""Import of traces with their spans, media, assessments and links. They keep their ids."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from replica.metadata.transfer.mlflow.source import Row
 from replica.metadata.transfer.mlflow.trace_rows import to_assessment, to_trace_info
 
 _ATTRIBUTES: Final = ("time_ms", "duration_ms", "state", "client_request_id", "request_preview", "response_preview")
-_ATTACHMENT: Final = re.compile(rb"mlflow-attachment://([0-9a-f-]{36})")
+_MEDIA_URI: Final = re.compile(rb"mlflow-attachment://([0-9a-f-]{36})")
 _MALFORMED: Final = (ValueError, msgspec.MsgspecError, RecursionError)
 
 
@@ -117,7 +117,7 @@ class TraceImporter:
         return len(trace.spans)
 
     async def _read_files(self, trace: Trace, tags: dict[str, str]) -> bool:
-        """Add the spans and attachments that are in artifact storage, and return True if none is missing."""
+        """Add the spans and media that are in artifact storage, and return True if none is missing."""
 
         async def read(name: str) -> bool:
             try:
@@ -130,8 +130,8 @@ class TraceImporter:
         uploaded = not trace.spans and tags.get(SPANS_LOCATION_TAG, "ARTIFACT_REPO") == "ARTIFACT_REPO"
         if uploaded and (trace.info.state == "IN_PROGRESS" or not await read(UPLOADED_SPANS)):
             return False
-        attachments = set(_ATTACHMENT.findall(trace.files.get(UPLOADED_SPANS) or msgspec.json.encode(trace.spans)))
-        return all([await read(f"attachments/{each.decode()}") for each in sorted(attachments)])
+        media = set(_MEDIA_URI.findall(trace.files.get(UPLOADED_SPANS) or msgspec.json.encode(trace.spans)))
+        return all([await read(f"attachments/{each.decode()}") for each in sorted(media)])
 
     async def _store(self, experiment: int, trace: Trace, merge: Merge) -> None:
         trace_id = trace.info.trace_id

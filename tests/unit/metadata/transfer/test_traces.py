@@ -24,7 +24,7 @@ from tests.unit.metadata.transfer.mlflow_sources import (
 
 store = pytest.fixture(checked_store)
 
-ATTACHMENT = "00000000-0000-4000-8000-000000000000"
+MEDIA_ID = "00000000-0000-4000-8000-000000000000"
 
 
 async def test_traces_and_prompts_are_imported_from_a_database(store, tmp_path):
@@ -53,10 +53,10 @@ async def test_malformed_rows_of_traces_are_counted(store, tmp_path):
 async def test_the_files_of_a_trace_in_a_directory_are_imported_when_they_appear(store, tmp_path, info):
     place = directory(tmp_path) / "0/traces/tr-1"
     files = {
-        "traces.json": f'{{"spans": [{SPAN}]}}'.replace("answer", f"mlflow-attachment://{ATTACHMENT}").encode(),
-        f"attachments/{ATTACHMENT}": b"\xff",
+        "traces.json": f'{{"spans": [{SPAN}]}}'.replace("answer", f"mlflow-attachment://{MEDIA_ID}").encode(),
+        f"attachments/{MEDIA_ID}": b"\xff",
     }
-    for each in ("tags", "artifacts/attachments"):
+    for each in ("tags", "artifacts/attachments/"):
         (place / each).mkdir(parents=True)
     (place / "trace_info.yaml").write_text(info)
     (place / "tags/mlflow.artifactLocation").write_text("/old/mlruns/0/traces/tr-1/artifacts")
