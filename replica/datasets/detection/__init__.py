@@ -8,6 +8,7 @@
 - per-column patterns in the labels.
 
 Approximate functional dependencies and label propagation then revise the probabilities and suggest corrections.
+Cross-validation on the labels decides how far each of them is trusted in each column.
 
 The approach follows HoloDetect (Heidari, McGrath, Ilyas, Rekatsinas: "HoloDetect: Few-Shot Learning for Error
 Detection", SIGMOD 2019): learned transformations, an augmentation policy, and wide and deep features.

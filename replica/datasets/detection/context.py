@@ -7,7 +7,7 @@ The cell's own row is never counted.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -23,6 +23,9 @@ WEIGHT_MIN: Final = 0.03
 
 NAMES: Final = ("against", "against2", "against_all", "for_", "for_all", "surprise", "repair")
 
+Trust = Callable[[int, int, Ints], Floats]
+"""Gives the probability that some rows of a source column are valid evidence about a target column."""
+
 
 @dataclass(frozen=True, slots=True)
 class Cells:
@@ -37,13 +40,16 @@ class Cells:
     extra: tuple[str, ...] = ()
 
 
-def measure(table: Table, cells: Cells, sources: Sequence[int] | None = None) -> tuple[Floats, list[int]]:
+def measure(
+    table: Table, cells: Cells, sources: Sequence[int] | None = None, trust: Trust | None = None
+) -> tuple[Floats, list[int]]:
     """Return the features of each cell (see `NAMES`) and the columns that were useful predictors.
 
     Args:
         table: The table that contains the cells.
         cells: The cells to score.
         sources: The predictor columns, if an earlier call found them.
+        trust: Discounts predictor cells that may be wrong themselves.
     """
     target = table.columns[cells.column]
     size = len(target.values) + len(cells.extra)
@@ -82,7 +88,7 @@ def measure(table: Table, cells: Cells, sources: Sequence[int] | None = None) ->
         is_top = top[held] == cells.codes
         other = np.where(is_top, next_[held], top[held])
         other_count = np.where(is_top, next_count[held], top_count[held]) - ((other == original) & ~real.astype(bool))
-        reliability = others / (others + 1.0)
+        reliability = others / (others + 1.0) * (trust(k, cells.column, cells.rows) if trust else 1)
         share, other_share = own / np.maximum(others, 1), np.maximum(other_count, 0) / np.maximum(others, 1)
         found.append((weight * reliability, share, np.maximum(other_share - share, 0), other, other_share))
     if not found:

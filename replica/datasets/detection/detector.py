@@ -10,15 +10,16 @@ import numpy as np
 from threadpoolctl import threadpool_limits
 
 from replica.datasets.detection.constraints import parse
-from replica.datasets.detection.dependencies import discover
+from replica.datasets.detection.dependencies import discover, present_codes
 from replica.datasets.detection.findings import Findings
 from replica.datasets.detection.labels import Labels
-from replica.datasets.detection.model import Model
+from replica.datasets.detection.model import Model, Settings, folds
 from replica.datasets.detection.predictions import Predictions
 from replica.datasets.detection.profile import Profile
 from replica.datasets.detection.progress import Progress, silent
 from replica.datasets.detection.propagation import propagate
-from replica.datasets.detection.table import Table
+from replica.datasets.detection.stacking import KINDS, StageWeights, misplacement_factors, without_context
+from replica.datasets.detection.table import Floats, Table
 from replica.datasets.detection.voting import GroupVote
 
 THRESHOLD = 0.5
@@ -40,21 +41,27 @@ class Detector:
             profile = Profile(self.table, rules, report)
             report("training", 0, 1)
             self._model = Model(profile)
-        self._dependencies = discover(self.table, rules, functools.partial(report, "finding dependencies"))
+        dependencies = discover(self.table, rules, functools.partial(report, "finding dependencies"))
+        self._votes = [GroupVote(self.table, each, profile.misplacement.trust) for each in dependencies]
+        self._missing = np.array([present_codes(column) < 0 for column in self.table.columns])
 
     def detect(self, examples: Any = None) -> Findings:
         """Score every cell. Without examples, only dependencies and synthetic errors are used."""
-        table, labels = self.table, Labels.of(self.table, examples)
-        shape = len(table.columns), table.rows
+        return self.score(Labels.of(self.table, examples), Settings())
+
+    def score(self, labels: Labels, settings: Settings) -> Findings:
+        """Like `detect`, with other fine-tuning settings. For benchmarks: `Settings` is not a stable interface."""
+        table, shape = self.table, self._missing.shape
         self._progress("scoring cells", 0, 1)
         with threadpool_limits(limits=1, user_api="blas"):
-            predictions = Predictions(table, self._model.predict(labels).reshape(shape))
+            predictions = Predictions(table, self._model.predict(labels, settings))
             dependencies = []
-            for done, each in enumerate(self._dependencies):
-                self._progress("checking dependencies", done, len(self._dependencies))
-                dependencies.append(GroupVote(table, each).apply(labels, predictions))
-        self._progress("applying labels", 0, 1)
-        propagate(table, labels, predictions)
+            for done, vote in enumerate(self._votes):
+                self._progress("checking dependencies", done, len(self._votes))
+                dependencies.append(vote.apply(labels, predictions))
+            self._progress("applying labels", 0, 1)
+            if len(labels):
+                self._calibrate_and_propagate(labels, predictions, settings)
         predictions.apply_labels(labels)
         labelled = np.zeros(shape, dtype=bool)
         labelled[labels.columns, labels.rows] = True
@@ -66,6 +73,33 @@ class Detector:
             dependencies=tuple(each for each in dependencies if each.confidence > THRESHOLD),
             suggested={column: (predictions.values(column), codes) for column, codes in predictions.suggested.items()},
         )
+
+    def _calibrate_and_propagate(self, labels: Labels, predictions: Predictions, settings: Settings) -> None:
+        """Weight the evidence from a cell's row, and then that from similar labelled cells, by cross-validation."""
+        cells = labels.columns, labels.rows
+        voted, propagated = self._cross_validate(labels, predictions.prior)
+        by_value, kinds = without_context(self.table, self._missing, predictions.prior)
+        odds = np.full(KINDS, settings.stage_odds)
+        context = StageWeights(labels, kinds, by_value[cells], voted, odds * misplacement_factors(labels, kinds))
+        before = context.blend(by_value, predictions.probabilities)
+        predictions.probabilities = before.copy()
+        propagate(self.table, labels, predictions)
+        propagated = np.where(np.isclose(propagated, voted), context.held_out, propagated)
+        propagation = StageWeights(labels, kinds, context.held_out, propagated, odds)
+        predictions.probabilities = propagation.blend(before, predictions.probabilities)
+
+    def _cross_validate(self, labels: Labels, prior: Floats) -> tuple[Floats, Floats]:
+        """Return the out-of-fold probabilities of the labelled cells after voting, and after propagation."""
+        cells = labels.columns, labels.rows
+        voted, propagated = np.zeros((2, len(labels)))
+        for out in folds(labels):
+            known, predictions = labels.select(~out), Predictions(self.table, prior)
+            for vote in self._votes:
+                vote.apply(known, predictions)
+            voted[out] = predictions.probabilities[cells][out]
+            propagate(self.table, known, predictions)
+            propagated[out] = predictions.probabilities[cells][out]
+        return voted, propagated
 
 
 def detect(

@@ -15,7 +15,7 @@ import numpy as np
 
 from replica.datasets.detection.detector import Detector
 from replica.datasets.detection.labels import Labels
-from replica.datasets.detection.table import Ints, Table, TableError
+from replica.datasets.detection.table import Bits, Ints, Table, TableError
 
 ROWS_PER_ROUND: Final = 5
 """Rows labelled in each round of active learning."""
@@ -50,22 +50,9 @@ def evaluate(
     Raises:
         TableError: The tables differ in shape, or no row would be left to score.
     """
-    if set(dirty.names) == set(clean.names):
-        clean = Table(tuple(clean.columns[clean.names.index(name)] for name in dirty.names), clean.rows)
-    if len(dirty.columns) != len(clean.columns) or dirty.rows != clean.rows:
-        raise TableError(
-            f"the tables do not have the same rows and columns: {dirty.rows} rows of {', '.join(dirty.names)}; "
-            f"{clean.rows} rows of {', '.join(clean.names)}"
-        )
+    right, wrong = ground_truth(dirty, clean)
     if max(rows) >= dirty.rows:
         raise TableError(f"{max(rows)} rows cannot be labelled and others scored: the table has {dirty.rows}")
-    right = [[column.values[code] for code in column.codes] for column in clean.columns]
-    wrong = np.array(
-        [
-            [column.values[code] != value for code, value in zip(column.codes, cells, strict=True)]
-            for column, cells in zip(dirty.columns, right, strict=True)
-        ]
-    ).T
     started = time.process_time()
     detector = Detector(dirty, constraints)
     profiling_s = time.process_time() - started
@@ -80,11 +67,32 @@ def evaluate(
             seconds = profiling_s + time.process_time() - started
             scored = np.ones(dirty.rows, dtype=bool)
             scored[chosen] = False
-            hits = int((found & wrong)[scored].sum())
-            flagged, errors = int(found[scored].sum()), int(wrong[scored].sum())
-            yield Score(
-                count, draw, 2 * hits / max(flagged + errors, 1), hits / max(flagged, 1), hits / max(errors, 1), seconds
-            )
+            yield Score(count, draw, *accuracy(found[scored], wrong[scored]), seconds)
+
+
+def ground_truth(dirty: Table, clean: Table) -> tuple[list[list[str]], Bits]:
+    """Return the clean columns, and which cells are wrong as (rows, columns). Raises `TableError`."""
+    if set(dirty.names) == set(clean.names):
+        clean = Table(tuple(clean.columns[clean.names.index(name)] for name in dirty.names), clean.rows)
+    if len(dirty.columns) != len(clean.columns) or dirty.rows != clean.rows:
+        raise TableError(
+            f"the tables do not have the same rows and columns: {dirty.rows} rows of {', '.join(dirty.names)}; "
+            f"{clean.rows} rows of {', '.join(clean.names)}"
+        )
+    right = [[column.values[code] for code in column.codes] for column in clean.columns]
+    wrong = np.array(
+        [
+            [column.values[code] != value for code, value in zip(column.codes, cells, strict=True)]
+            for column, cells in zip(dirty.columns, right, strict=True)
+        ]
+    ).T
+    return right, wrong
+
+
+def accuracy(found: Bits, wrong: Bits) -> tuple[float, float, float]:
+    """Return F1, precision and recall."""
+    hits, flagged, errors = int((found & wrong).sum()), int(found.sum()), int(wrong.sum())
+    return 2 * hits / max(flagged + errors, 1), hits / max(flagged, 1), hits / max(errors, 1)
 
 
 def _choose_rows(detector: Detector, right: Sequence[Sequence[str]], count: int) -> Ints:

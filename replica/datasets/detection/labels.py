@@ -10,7 +10,7 @@ from typing import Any, Final
 import numpy as np
 
 from replica.datasets.detection.spreadsheets import may_be_same
-from replica.datasets.detection.table import Floats, Ints, Table, TableError, position, text
+from replica.datasets.detection.table import Bits, Floats, Ints, Table, TableError, position, text
 from replica.spreadsheets import escape_formulas
 
 YES: Final = frozenset({"yes", "y", "true", "1", "x", "wrong"})
@@ -25,6 +25,11 @@ class Labels:
     columns: Ints
     wrong: Floats
     right: tuple[str | None, ...]
+
+    def select(self, which: Bits) -> Labels:
+        """Return the labels at which a mask is true."""
+        right = tuple(self.right[i] for i in np.flatnonzero(which))
+        return Labels(self.rows[which], self.columns[which], self.wrong[which], right)
 
     def __len__(self) -> int:
         return len(self.rows)

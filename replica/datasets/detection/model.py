@@ -42,7 +42,17 @@ class Settings:
     augmented_errors: int = 600
     """Number of errors generated from the labelled ones."""
     augmented_evidence: float = 40.0
-    """Their total sample weight, in labelled errors."""
+    """Their maximum total sample weight, in labelled errors."""
+    augmented_per_error: float = 3.0
+    """Their total sample weight for each labelled error."""
+    corrections: float = 0.5
+    """Sample weight of a correction, as an example of a correct value."""
+    balance: float = 0.2
+    """Weight of the table's cells against the augmented errors. At 1, augmentation does not change the error rate."""
+    stage_odds: float = 9.0
+    """Prior odds that voting, or propagation, suits a table."""
+    per_column: float = 3.0
+    """Precision of a column's deviation from the shared dense coefficients."""
     dense: float = 3.0
     """Precision of the dense coefficients around their pretrained values."""
     letters: float = 0.2
@@ -71,6 +81,9 @@ SHIFT_MAX = 20.0
 BISECTION_STEPS = 20
 """Steps of the search, up to `SHIFT_MAX`, for the logit shift that caps a column's error rate."""
 
+RARE_VARIANT = 1.6
+"""A spelling that another outnumbers five to one is suspect from the start, however many cells have such spellings."""
+
 FOLDS = 5
 """Cross-validation folds."""
 
@@ -82,6 +95,7 @@ INTERACTIONS = (
     ("against", "for_all"),
     ("against", "part"),
     ("surprise", "part"),
+    ("letters", "resembles"),
 )
 """Pairs of dense features whose products are also features."""
 
@@ -120,6 +134,7 @@ class Model:
             kept = (wrong == 1) | (features @ self._mean < np.log(chosen.suspect_odds))
             if not self._mean.any():
                 kept[:] = True
+            kept[: len(known)] &= known[:, 1 + NAMES.index("variant")] < RARE_VARIANT
             self._mean = fit(
                 features,
                 wrong,
@@ -129,50 +144,69 @@ class Model:
                 start=self._mean,
             )
 
-    def predict(self, labels: Labels) -> Floats:
-        """Fine-tune on the labels and return each cell's error probability, in the profile's order."""
+    def predict(self, labels: Labels, settings: Settings) -> Floats:
+        """Fine-tune on the labels, and return each cell's error probability as (columns, rows).
+
+        A labelled cell's probability comes from a fit without its fold (see `folds`).
+        """
+        table, cells = self.profile.table, self.profile.cells
+        columns = len(table.columns)
         if not len(labels):
-            return probability(self._scores(self._mean))
-        settings, table, cells = self._settings, self.profile.table, self.profile.cells
+            return probability(self._scores(self._mean)).reshape(columns, -1)
         place = labels.columns * table.rows + labels.rows
         synthetic, source_labels = self._augment(labels)
+        corrected = np.array(
+            [i for i in np.argsort(labels.columns, kind="stable") if labels.wrong[i] and labels.right[i] is not None],
+            dtype=np.int64,
+        )
+        corrections = [(labels.rows[i], labels.columns[i], labels.right[i]) for i in corrected]
         parts = [_select_features(cells, place)]
-        if synthetic:
-            parts.append(_select_features(self.profile.measure(synthetic)))
+        parts += [_select_features(self.profile.measure(each)) for each in (corrections, synthetic) if each]
+        synthetic_columns = np.array([column for _, column, _ in synthetic], dtype=np.int64)
         # Use only the tokens that occur in the training examples.
         seen = [np.asarray(wide.sum(axis=0)).ravel() for _, wide in parts]
-        tokens = np.flatnonzero((seen[0] > 0) | (seen[-1] > 2))
-        features = sparse.vstack([_stack_features(dense, wide[:, tokens]) for dense, wide in parts], format="csr")
-        wrong = np.concatenate([labels.wrong, np.ones(len(synthetic))])
-        # The labelled row that each example derives from, so that it is held out with that row.
-        source = np.concatenate([labels.rows, labels.rows[source_labels]])
-        precision = np.concatenate([np.full(len(self._mean), settings.dense), self._precisions[tokens]])
+        tokens = np.flatnonzero((seen[0] > 0) | (sum(seen) > 2))
+        features = _stack_features(
+            np.concatenate([d for d, _ in parts]),
+            sparse.vstack([w for _, w in parts], format="csr")[:, tokens],
+            np.concatenate([labels.columns, labels.columns[corrected], synthetic_columns]),
+            columns,
+        )
+        wrong = np.concatenate([labels.wrong, np.zeros(len(corrected)), np.ones(len(synthetic))])
+        precision = np.concatenate(
+            [
+                np.full(len(self._mean), settings.dense),
+                np.full(columns * len(NAMES), settings.per_column),
+                self._precisions[tokens],
+            ]
+        )
         precision[0] = INTERCEPT_PRECISION
-        mean = np.concatenate([self._mean, np.zeros(len(tokens))])
+        mean = np.pad(self._mean, (0, len(precision) - len(self._mean)))
         dense, wide = _select_features(cells, self._background)
-        sample, groups = _stack_features(dense, wide[:, tokens]), self._background // table.rows
+        groups = self._background // table.rows
+        sample = _stack_features(dense, wide[:, tokens], groups, columns)
 
         def learn(kept: Bits, start: Floats | None = None) -> Floats:
-            """Fit on a subset of the examples."""
-            known = kept[: len(labels)]
-            weights = kept.astype(float)
-            weights[len(labels) :] *= settings.augmented_evidence / max(kept[len(labels) :].sum(), 1)
-            errors, labelled = self._counts(labels, known)
+            """Fit on a subset of the labels, and on the examples that derive from them."""
+            errors, labelled = self._counts(labels, kept)
+            evidence = min(settings.augmented_evidence, settings.augmented_per_error * errors.sum())
+            augmented = kept[source_labels] * evidence / max(kept[source_labels].sum(), 1)
+            weights = np.concatenate([kept, kept[corrected] * settings.corrections, augmented])
             rates = ErrorRates(errors, labelled)
-            expected = ExpectedRates(sample, groups, rates.expected, rates.strengths * settings.expectation)
+            penalties = settings.balance * np.bincount(synthetic_columns, augmented, columns) * (1 / rates.expected - 1)
+            expected = ExpectedRates(sample, groups, rates.expected, rates.strengths * settings.expectation, penalties)
             return fit(features, wrong, weights, mean=mean, precision=precision, expected=expected, start=start)
 
-        coefficients = learn(np.ones(len(wrong), dtype=bool))
+        coefficients = learn(np.ones(len(labels), dtype=bool))
         scores = self._scores(coefficients, tokens)
-        rows = np.unique(labels.rows)
-        if labels.wrong.any() and len(rows) >= FOLDS and settings.calibrated:
-            held_out_scores = np.zeros(len(labels))
-            for fold in range(FOLDS):
-                out = np.isin(source, rows[fold::FOLDS])
-                mine = np.flatnonzero(out[: len(labels)])
-                held_out_scores[mine] = features[mine] @ learn(~out, coefficients)
-            scores = scores + calibrate(held_out_scores, labels.wrong)
-        return self._discount_false_positives(probability(self._cap_error_rates(scores, labels)), labels)
+        held_out = np.zeros(len(labels))
+        for out in folds(labels):
+            held_out[out] = features[np.flatnonzero(out)] @ learn(~out, coefficients)
+        scores[place] = held_out
+        if settings.calibrated and labels.wrong.any():
+            scores += calibrate(held_out, labels.wrong)
+        found = self._discount_false_positives(probability(self._cap_error_rates(scores, labels)), labels)
+        return found.reshape(columns, -1)
 
     def _cap_error_rates(self, scores: Floats, labels: Labels) -> Floats:
         """Lower the scores of columns that would have more errors than their labels allow.
@@ -239,15 +273,32 @@ class Model:
                 for start in range(0, len(cells.dense), CHUNK)
             ]
         )
-        return scores if tokens is None else scores + (cells.wide[:, tokens] @ coefficients[known:])[cells.kinds]
+        if tokens is None:
+            return scores
+        table = self.profile.table
+        slopes, wide = np.split(coefficients[known:], [len(table.columns) * len(NAMES)])
+        for column, own in enumerate(slopes.reshape(-1, len(NAMES))):
+            rows = slice(column * table.rows, (column + 1) * table.rows)
+            scores[rows] += np.clip(cells.dense[rows], -3, 3) @ own.astype(np.float32)
+        return np.asarray(scores + (cells.wide[:, tokens] @ wide)[cells.kinds])
+
+
+def folds(labels: Labels) -> list[Bits]:
+    """Return the labels that each cross-validation fold holds out. A row's labels stay together."""
+    fold = np.unique(labels.rows, return_inverse=True)[1] % FOLDS
+    return [fold == each for each in np.unique(fold)]
 
 
 def _select_features(measured: CellFeatures, which: Ints | slice = slice(None)) -> tuple[Floats, Any]:
     return _expand_features(measured.dense[which]), measured.wide[measured.kinds[which]]
 
 
-def _stack_features(dense: Floats, wide: Any) -> Any:
-    return sparse.hstack([sparse.csr_matrix(dense), wide], format="csr")
+def _stack_features(dense: Floats, wide: Any, columns: Ints, column_count: int) -> Any:
+    """Return the shared features, a copy of the linear ones for each cell's own column, and the tokens."""
+    linear = sparse.coo_matrix(dense[:, 1 : 1 + len(NAMES)])
+    positions = linear.row, columns[linear.row] * len(NAMES) + linear.col
+    own = sparse.csr_matrix((linear.data, positions), shape=(len(dense), column_count * len(NAMES)))
+    return sparse.hstack([sparse.csr_matrix(dense), own, wide], format="csr")
 
 
 def _expand_features(dense: Singles) -> Floats:

@@ -105,9 +105,9 @@ def _fit_relation(numbers: int, groups: int, values: Floats, column: Column) -> 
     enough = sizes >= GROUP_MIN
     if sizes[enough].sum() < 0.5 * len(values) or enough.sum() < 2:
         return None
-    centres = _medians(codes, values, sizes)
+    centres = group_medians(codes, values, sizes)
     away = np.abs(values - centres[codes])
-    spreads = _medians(codes, away, sizes)
+    spreads = group_medians(codes, away, sizes)
     inside = enough[codes]
     usual = float(np.median(away[inside]))
     whole = float(np.median(np.abs(values - np.median(values))))
@@ -119,7 +119,7 @@ def _fit_relation(numbers: int, groups: int, values: Floats, column: Column) -> 
     return Relation(numbers, groups, np.where(enough, centres, np.nan), spreads, explained)
 
 
-def _medians(codes: Ints, values: Floats, sizes: Ints) -> Floats:
+def group_medians(codes: Ints, values: Floats, sizes: Ints) -> Floats:
     """Return the median of each group; 0 for an empty group."""
     ordered = values[np.lexsort((values, codes))]
     middle = np.cumsum(sizes) - sizes + sizes // 2

@@ -16,7 +16,7 @@ import numpy as np
 from scipy import sparse
 
 from replica.datasets.detection import constraints as rules
-from replica.datasets.detection import context, numbers, substrings, values
+from replica.datasets.detection import context, misplacement, numbers, substrings, values
 from replica.datasets.detection.context import Cells
 from replica.datasets.detection.progress import Progress, silent
 from replica.datasets.detection.table import Ints, Singles, Table
@@ -25,7 +25,7 @@ LETTER: Final = "letter "
 """Prefix of the tokens for unusual characters, which all columns share."""
 VALUE: Final = " value "
 
-NAMES: Final = (*values.NAMES, *context.NAMES, *numbers.NAMES, *substrings.NAMES, *rules.NAMES)
+NAMES: Final = (*values.NAMES, *context.NAMES, *numbers.NAMES, *substrings.NAMES, *rules.NAMES, *misplacement.NAMES)
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,6 +60,7 @@ class Profile:
             self._statistics.append(values.ColumnStatistics(column))
         self._numbers = numbers.NumericRelations(table)
         self._substrings = substrings.relations(table)
+        self.misplacement = misplacement.Misplacement(table)
         self._sources: dict[int, list[int]] = {}
         self.tokens: dict[str, int] = {}
         everything = np.arange(table.rows)
@@ -103,14 +104,13 @@ class Profile:
                     for i, letters in zip(which, found, strict=True):
                         unusual_characters[i] = letters
             cooccurrence, self._sources[cells.column] = context.measure(
-                self.table, cells, self._sources.get(cells.column)
+                self.table, cells, self._sources.get(cells.column), self.misplacement.trust
             )
             violations = rules.measure(self.table, self.constraints, cells)
             containment = substrings.measure(self.table, self._substrings, cells)
             deviation = self._numbers.measure(cells)
-            dense.append(
-                np.column_stack([by_kind[kind], cooccurrence, deviation, containment, violations]).astype(np.float32)
-            )
+            parts = by_kind[kind], cooccurrence, deviation, containment, violations, self.misplacement.measure(cells)
+            dense.append(np.column_stack(parts).astype(np.float32))
             own_tokens = [_tokens(cells.column, names[i // 2], unusual_characters[k]) for k, i in enumerate(used)]
             if new:
                 count = Counter[str]()

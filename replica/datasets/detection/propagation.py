@@ -172,13 +172,15 @@ def _by_value(
     hits, misses = np.zeros((2, len(column.values)))
     anywhere, corrupt = np.zeros((2, len(column.values)), dtype=bool)
     corrections: dict[int, set[str]] = {}
+    supported = np.bincount(column.codes, predictions.supported[place], len(column.values)) > column.counts / 2
     for (value, wrong, right), explained in zip(labelled.labels, contextual, strict=True):
         code = predictions.code(place, value)
         (hits if wrong else misses)[code] += 1
         if wrong and right is not None:
             corrections.setdefault(code, set()).add(right)
         # A misspelling or another format is wrong in any row; a well-formed value may just be misplaced.
-        corrupt[code] |= wrong and not labelled.well_formed(value, right)
+        valid_elsewhere = explained and supported[code] and form(value) in labelled.right_forms
+        corrupt[code] |= wrong and not valid_elsewhere and not labelled.well_formed(value, right)
         anywhere[code] |= corrupt[code] or (wrong and not explained)
     wrong_codes = set(np.flatnonzero(hits))
     # Do not propagate an error label if the same value is correct in another row.

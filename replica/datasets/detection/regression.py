@@ -17,9 +17,12 @@ from scipy.optimize import minimize
 from replica.datasets.detection.table import Floats, Ints
 
 STEPS_MAX: Final = 200
+TOLERANCE: Final = 1e-5
 SHIFTS: Final = np.linspace(-2.5, 2.5, 51)
-SHIFT_PENALTY: Final = 0.02
+SHIFT_PENALTY: Final = 0.015
 """Quadratic penalty on the calibration shift, in units of F1."""
+FEW_ERRORS: Final = 30
+"""The penalty doubles at this many labelled errors, and grows below it: one cell must not move the threshold."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,6 +33,8 @@ class ExpectedRates:
     groups: Ints
     rates: Floats
     strengths: Floats
+    penalties: Floats
+    """The cost of each group's mean probability, which balances its synthetic positive examples."""
 
 
 def fit(
@@ -41,6 +46,7 @@ def fit(
     precision: Floats,
     expected: ExpectedRates | None = None,
     start: Floats | None = None,
+    nonnegative: bool = False,
 ) -> Floats:
     """Return the maximum a posteriori coefficients.
 
@@ -52,6 +58,7 @@ def fit(
         precision: The inverse prior variance of each coefficient.
         expected: The targets of expectation regularization.
         start: The initial coefficients. Defaults to ``mean``.
+        nonnegative: Whether to constrain the coefficients to be at least 0.
     """
     sizes = None if expected is None else np.maximum(np.bincount(expected.groups, minlength=len(expected.rates)), 1)
 
@@ -64,13 +71,15 @@ def fit(
             each = probability(expected.features @ coefficients)
             rate = np.clip(np.bincount(expected.groups, each, len(sizes)) / sizes, 1e-9, 1 - 1e-9)
             value -= expected.strengths @ (expected.rates * np.log(rate) + (1 - expected.rates) * np.log1p(-rate))
-            by_group = expected.strengths * (rate - expected.rates) / (rate * (1 - rate)) / sizes
+            value += expected.penalties @ rate
+            by_group = (expected.strengths * (rate - expected.rates) / (rate * (1 - rate)) + expected.penalties) / sizes
             gradient = gradient + expected.features.T @ (by_group[expected.groups] * each * (1 - each))
         return float(value), gradient
 
-    return np.asarray(
-        minimize(loss, mean if start is None else start, jac=True, method="L-BFGS-B", options={"maxiter": STEPS_MAX}).x
-    )
+    bounds = [(0, None)] * len(mean) if nonnegative else None
+    options = {"maxiter": STEPS_MAX, "ftol": TOLERANCE}
+    initial = mean if start is None else start
+    return np.asarray(minimize(loss, initial, jac=True, method="L-BFGS-B", bounds=bounds, options=options).x)
 
 
 def probability(scores: Floats) -> Floats:
@@ -87,4 +96,4 @@ def calibrate(held_out_scores: Floats, wrong: Floats) -> float:
     """
     found = held_out_scores[None, :] + SHIFTS[:, None] > 0
     f1 = 2 * (found @ wrong) / np.maximum(found.sum(axis=1) + wrong.sum(), 1)
-    return float(SHIFTS[np.argmax(f1 - SHIFT_PENALTY * SHIFTS**2)])
+    return float(SHIFTS[np.argmax(f1 - SHIFT_PENALTY * (1 + FEW_ERRORS / wrong.sum()) * SHIFTS**2)])

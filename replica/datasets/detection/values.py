@@ -49,10 +49,12 @@ NAMES: Final = (
     "missing",
     "gap",
     "again",
+    "variant",
 )
 
 _UPPER, _LOWER, _DIGIT = re.compile(r"[^\W\d_a-z]"), re.compile(r"[a-z]"), re.compile(r"\d")
 _DIGITS = re.compile(r"\d+")
+_PUNCTUATION = re.compile(r"[\W_]+")
 _RUN = re.compile(r"(.)\1+", re.DOTALL)
 _NUMBER = re.compile(r"[+-]?(\d{1,30}\.?\d*|\.\d+)([eE][+-]?\d{1,2})?", re.ASCII)
 
@@ -86,6 +88,9 @@ class ColumnStatistics:
         for value, count in self._values.items():
             self._shapes[shape(self._normalize(value))] += count
             self._forms[form(value)] += count
+        self._usual_spellings = {
+            _fingerprint(values[i]): values[i] for i in np.argsort(counts, kind="stable") if counts[i] > 1
+        }
         self._missing_count = sum(count for value, count in self._values.items() if is_missing(value))
         keys, owner, _ = _trigrams([self._normalize(value) for value in values])
         self._trigrams, inverse = np.unique(keys, return_inverse=True)
@@ -146,8 +151,16 @@ class ColumnStatistics:
                 missing,
                 missing * np.minimum(-share, 8) / 3,
                 duplicated * self._uniqueness,
+                [self._variant(value, own) for value in values],
             ]
         ), unusual_characters
+
+    def _variant(self, value: str, own: int) -> float:
+        """Return how much a value is outnumbered by one that differs only in case or punctuation, from 0 to 2."""
+        usual = self._usual_spellings.get(_fingerprint(value), value)
+        if usual == value:
+            return 0.0
+        return max(2 - 2 * (self._values.get(value, own) - own + 1) / self._values[usual], 0.0)
 
     def _tail_surprisal(self, surprisal: Floats, measure: int, own: int) -> Floats:
         """Return the surprisal of being at least this unusual, minus its expected value."""
@@ -207,6 +220,13 @@ class ColumnStatistics:
             similarity = np.where(similarity >= 1, 0, np.maximum(similarity - SIMILARITY_MIN, 0) / (1 - SIMILARITY_MIN))
             result[start : start + 2048] = np.max(np.maximum(gain, 0) * similarity, axis=1) / 3
         return result
+
+
+def _fingerprint(value: str) -> str | float:
+    """Return what the spellings of a value have in common."""
+    if _NUMBER.fullmatch(value.strip()):
+        return float(value.strip())
+    return value.casefold().strip() if _DIGIT.search(value) else _PUNCTUATION.sub("", value.casefold()) or value
 
 
 def _trigrams(values: Sequence[str]) -> tuple[Ints, Ints, Ints]:

@@ -17,6 +17,7 @@ import numpy as np
 from scipy import sparse
 from scipy.optimize import minimize
 
+from replica.datasets.detection.context import Trust
 from replica.datasets.detection.dependencies import DECLARED, Dependency, groups_of, present_codes
 from replica.datasets.detection.labels import Labels
 from replica.datasets.detection.predictions import Predictions
@@ -39,7 +40,8 @@ MISSING: Final = 0.8
 class GroupVote:
     """The candidates of every group of one dependency."""
 
-    def __init__(self, table: Table, dependency: Dependency) -> None:
+    def __init__(self, table: Table, dependency: Dependency, trust: Trust) -> None:
+        self._key_trust = np.prod([trust(k, dependency.column, np.arange(table.rows)) for k in dependency.key], axis=0)
         self._table, self.dependency = table, dependency
         self._column = column = table.columns[dependency.column]
         self.groups = groups_of([present_codes(table.columns[k]) for k in dependency.key])
@@ -102,7 +104,9 @@ class GroupVote:
         """Return for each row the probability that an exception is an error in this cell."""
         # If the value is the best candidate of another group, the error may be in the key.
         elsewhere = np.isin(self._column.codes, self._value[leading[leading >= 0]]) & (self._choice != leading)
-        blame = 1 - elsewhere * predictions.prior[list(self.dependency.key)].max(axis=0)
+        blame = 1 - elsewhere * np.maximum(
+            predictions.prior[list(self.dependency.key)].max(axis=0), 1 - self._key_trust
+        )
         if self.dependency.noisy:
             return np.asarray(blame)
         # If exceptions are rare, leave recurring ones to the classifier, and all of them once one is labelled correct.

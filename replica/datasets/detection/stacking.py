@@ -1,0 +1,88 @@
+"""Calibration of the stages that revise the classifier's probabilities, by cross-validation on the labels.
+
+A stage proposes new probabilities, and a cell moves towards its proposal by a weight between 0 and 1. The weight is
+inferred from labelled cells that neither the stage nor the classifier has seen. Only cells on which the two disagree
+are evidence, so typos that the classifier finds anyway cannot confirm a dependency whose other exceptions are correct.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import numpy as np
+from scipy.special import logsumexp, softmax
+
+from replica.datasets.detection.dependencies import GROUP_MIN
+from replica.datasets.detection.labels import Labels
+from replica.datasets.detection.numbers import group_medians
+from replica.datasets.detection.table import Bits, Floats, Ints, Table
+
+WEIGHTS: Final = np.linspace(0, 1, 11)
+PRIORS: Final = np.array([[0.02, *[0.01] * 6, 0.03, 0.04, 0.05, 0.8], [0.77, *[0.02] * 9, 0.05]])
+"""Distributions over `WEIGHTS` if a stage suits a table, and if it does not. Columns share evidence through them."""
+LABEL_NOISE: Final = 0.01
+MISPLACED_SHARE: Final = 0.25
+"""The expected share of misplaced values among the errors of a table that has any."""
+INDEPENDENT_ERRORS_MAX: Final = 10
+SUSPECT: Final = 0.1
+KINDS: Final = 3
+UNUSUAL, MISSING, ESTABLISHED = range(KINDS)
+"""Kinds of value. An established one looks correct in most of its rows, so it can be wrong only by being misplaced."""
+STRATA: Final = 2 * KINDS
+"""In each column, the raised and the lowered probabilities of each kind of value have their own weight."""
+
+
+class StageWeights:
+    """The posterior mean weights of one stage.
+
+    Args:
+        labels: The labelled cells.
+        kinds: The kind of value in each cell of the table, as (columns, rows).
+        before: The out-of-fold probabilities of the labelled cells before the stage.
+        after: The stage's out-of-fold proposals for them.
+        odds: The prior odds that the stage suits the table, for each kind of value.
+    """
+
+    def __init__(self, labels: Labels, kinds: Ints, before: Floats, after: Floats, odds: Floats) -> None:
+        self._kinds = kinds
+        blended = np.clip(before[:, None] + np.outer(after - before, WEIGHTS), LABEL_NOISE, 1 - LABEL_NOISE)
+        strata = labels.columns, _strata(before, after, kinds[labels.columns, labels.rows])
+        likelihood = np.zeros((len(kinds), STRATA, len(WEIGHTS)))
+        np.add.at(likelihood, strata, np.log(np.where(labels.wrong[:, None] > 0, blended, 1 - blended)))
+        joint = likelihood[:, :, None, :] + np.log(PRIORS)
+        shared = softmax(
+            logsumexp(joint, axis=3).sum(axis=0) + np.log([odds, np.ones(KINDS)]).T.repeat(2, axis=0), axis=1
+        )
+        self._weights = (softmax(joint, axis=3) @ WEIGHTS * shared).sum(axis=2)
+        self.held_out: Floats = before + self._weights[strata] * (after - before)
+        """The calibrated out-of-fold probabilities of the labelled cells."""
+
+    def blend(self, before: Floats, after: Floats) -> Floats:
+        """Return the calibrated probabilities of all cells, as (columns, rows)."""
+        weights = np.take_along_axis(self._weights, _strata(before, after, self._kinds), axis=1)
+        return np.asarray(before + weights * (after - before))
+
+
+def without_context(table: Table, missing: Bits, probabilities: Floats) -> tuple[Floats, Ints]:
+    """Return the probabilities with each established value's capped at its median, and the kind of each cell."""
+    capped, kinds = probabilities.copy(), np.where(missing, MISSING, UNUSUAL).astype(np.int8)
+    for position, column in enumerate(table.columns):
+        usual = group_medians(column.codes, probabilities[position], column.counts)
+        established = ((usual < SUSPECT) & (column.counts >= GROUP_MIN))[column.codes] & ~missing[position]
+        kinds[position, established] = ESTABLISHED
+        np.minimum(capped[position], usual[column.codes], out=capped[position], where=established)
+    return capped, kinds
+
+
+def misplacement_factors(labels: Labels, kinds: Ints) -> Floats:
+    """Return a factor on the odds of each kind: the chance that no labelled error is misplaced, if that is so."""
+    factors = np.ones(KINDS)
+    if not labels.wrong[kinds[labels.columns, labels.rows] == ESTABLISHED].any():
+        # A gamma-Poisson count of zero. A column's errors beyond the first few are probably of one systematic kind.
+        errors = np.minimum(np.bincount(labels.columns, labels.wrong), INDEPENDENT_ERRORS_MAX).sum()
+        factors[ESTABLISHED] = (1 + errors * MISPLACED_SHARE / 2) ** -2
+    return factors
+
+
+def _strata(before: Floats, after: Floats, kinds: Ints) -> Ints:
+    return np.asarray(2 * kinds + (after > before))
