@@ -29,6 +29,7 @@ _PUBLISH_FLAGS: Final[dict[str, tuple[str, dict[str, Any]]]] = {
     "types": ("--type", {"multiple": True, "metavar": "COLUMN=TYPE", "help": "Such as zip=string; repeatable."}),
     "config": ("--config", {"help": "The configuration of a Hugging Face data set."}),
     "splits": ("--splits/--no-splits", {"help": "Whether names such as train and test make splits."}),
+    "labels": ("--labels/--no-labels", {"help": "Whether directory names are classes."}),
 }
 
 

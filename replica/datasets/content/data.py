@@ -6,6 +6,7 @@ import functools
 import io
 import pickle
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, Final, Literal, SupportsIndex, cast
 
@@ -13,11 +14,13 @@ import msgspec
 from msgspec.structs import replace
 
 from replica.datasets.content.cache import Cache
+from replica.datasets.content.class_directories import ClassLabels
 from replica.datasets.content.discovery import describe, is_auxiliary
-from replica.datasets.content.errors import ContentError, NoData, NotATable, warn_about
+from replica.datasets.content.errors import ContentError, MissingLibrary, NoData, NotATable, warn_about
 from replica.datasets.content.fileset import FileSet
+from replica.datasets.content.labelled_files import LabelledFiles
 from replica.datasets.content.listing import abbreviate
-from replica.datasets.content.manifest import LAYOUT, MANIFEST, File, Manifest
+from replica.datasets.content.manifest import LAYOUT, MANIFEST, UNLABELLED_LAYOUT, File, Manifest
 from replica.datasets.content.options import ReadOptions
 from replica.datasets.content.samples import Files, Rows, Samples, Shard, Transform
 from replica.datasets.content.splits import splits_by_name
@@ -132,9 +135,12 @@ class Data:
     @functools.cached_property
     def _split_files(self) -> dict[str, tuple[File, ...]]:
         manifest = self._table_manifest
-        if (table := manifest.table) is not None:
+        if (table := manifest.table or manifest.samples) is not None:
             splits = table.splits.items()
-            return {name: tuple(manifest.files[table.members[each]] for each in found) for name, found in splits}
+            return {
+                name: tuple(dict.fromkeys(manifest.files[table.members[each]] for each in found))
+                for name, found in splits
+            }
         if manifest.format or not self._fileset.is_directory or manifest.options.splits is False:
             return {}
         named = splits_by_name([name for name in self._by_name if not is_auxiliary(name)])
@@ -161,11 +167,18 @@ class Data:
         manifest = self.manifest
         if manifest.format or manifest.options.format == "files":
             return manifest
-        cache_key = f"table {LAYOUT} of {self.artifact.digest} {manifest.files[0].name if manifest.files else ''}"
+        layout = LAYOUT if manifest.find_labels else UNLABELLED_LAYOUT
+        cache_key = f"table {layout} of {self.artifact.digest} {manifest.files[0].name if manifest.files else ''}"
         if (cached := self.cache.note(cache_key)) is not None:
             found = replace(msgspec.json.decode(cached, type=Manifest), files=manifest.files)
         else:
-            found = describe(manifest.files, self._fileset.open, ReadOptions(), directory=self._fileset.is_directory)
+            found = describe(
+                manifest.files,
+                self._fileset.open,
+                ReadOptions(),
+                directory=self._fileset.is_directory,
+                find_labels=manifest.find_labels,
+            )
             self.cache.keep_note(cache_key, msgspec.json.encode(replace(found, files=())))
         for message in found.warnings:
             warn_about(self.name, message)
@@ -175,6 +188,13 @@ class Data:
     def is_table(self) -> bool:
         """True if the files hold a table."""
         return bool(self._base._table_manifest.format)
+
+    @property
+    def classes(self) -> tuple[str, ...]:
+        """The sorted names of the class directories, which a sample's ``label`` indexes; the same in all splits."""
+        manifest = self._base._table_manifest
+        layout = manifest.table or manifest.samples
+        return () if layout is None else ClassLabels(layout.classes).names
 
     @property
     def options(self) -> ReadOptions:
@@ -311,13 +331,22 @@ class Data:
             filters = list(filters)
         return Rows(functools.partial(self._materialize, self._select_schema(columns).names, filters), transform)
 
-    def by_file(self, *, transform: Transform | None = None) -> Files:
-        """Return the files, except READMEs and markers, as a sequence of dicts with ``name`` and ``content``."""
+    def by_file(self, *, transform: Transform | None = None) -> Samples:
+        """Return the files, except READMEs and markers, as a sequence of dicts with ``name`` and ``content``.
+
+        Class directories add ``label`` and ``label_name``. With metadata files, each row is a sample with its columns.
+        """
         base = self._base
+        manifest = base.manifest
+        if manifest.find_labels:
+            with suppress(NotATable, MissingLibrary):  # the files of an unreadable table are still files
+                manifest = base._table_manifest
+        if manifest.samples is not None:
+            return LabelledFiles(base._fileset, manifest.samples, self._split, transform)
         files = base.files if self._split is None else self.files
         if base._fileset.is_directory:
             files = tuple(file for file in files if not is_auxiliary(file.name))
-        return Files(base._fileset, files, transform)
+        return Files(base._fileset, files, transform, manifest.table.classes if manifest.table else None)
 
     def shard(
         self,

@@ -11,17 +11,27 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from replica.datasets.content.class_directories import find_classes, is_prose
 from replica.datasets.content.connectors.registry import connector_class
-from replica.datasets.content.errors import NotATable
+from replica.datasets.content.errors import MissingLibrary, NotATable
 from replica.datasets.content.formats import SUFFIXES, UNSUPPORTED, TableFile, suffix_of
 from replica.datasets.content.listing import abbreviate
-from replica.datasets.content.manifest import LAYOUT, File, Manifest, TableLayout
+from replica.datasets.content.manifest import LAYOUT, UNLABELLED_LAYOUT, File, Manifest, SampleLayout, TableLayout
 from replica.datasets.content.options import ReadOptions
 from replica.datasets.content.partitions import partition_types
-from replica.datasets.content.splits import Splits, is_named_as_split, splits_by_card, splits_by_name
+from replica.datasets.content.sample_discovery import SampleFinder, media_files, metadata_files
+from replica.datasets.content.splits import (
+    Splits,
+    is_named_as_split,
+    splits_above_classes,
+    splits_by_card,
+    splits_by_name,
+)
 
 WARNINGS_MAX: Final = 20
 CARD_BYTES_MAX: Final = 4 << 20
+
+_NO_CLASSES: Final = "labels is set, but the files are not in class directories"
 
 _AUXILIARY: Final = re.compile(
     r"(?:^|/)(?:\.|_[^/=.]*$|_(?:temporary|delta_log|spark_metadata)/)"  # hidden files, and markers such as _SUCCESS
@@ -64,28 +74,46 @@ class Selection:
     format: str
     names: list[str]
     splits: Splits = field(default_factory=dict)
+    classes: dict[str, str] = field(default_factory=dict)
 
 
 def describe(
-    files: Sequence[File], open_file: Callable[[File], Any], options: ReadOptions, *, directory: bool
+    files: Sequence[File],
+    open_file: Callable[[File], Any],
+    options: ReadOptions,
+    *,
+    directory: bool,
+    find_labels: bool = True,
 ) -> Manifest:
     """Build the manifest of some files, including their table if they form one. Reads the table once.
+
+    ``find_labels`` is False for the versions of releases that knew neither class directories nor metadata files.
 
     Raises:
         NotATable: the files should be a table and cannot be read. A directory that also holds other files is
             described without a table instead, with a warning, unless options were given.
     """
-    plain = Manifest(layout=LAYOUT, files=tuple(files), options=replace(options, format="files"))
-    if options.format == "files":
+    layout = UNLABELLED_LAYOUT if options.labels is None else LAYOUT
+    plain = Manifest(layout=layout, files=tuple(files), options=replace(options, format="files"))
+    if options.format == "files" and not options.labels:
         return plain
     warnings = Warnings()
     openers = {file.name: partial(open_file, file) for file in files}
+    find_labels = find_labels and directory and options.labels is not False
     try:
-        select = _select_in_directory if directory else _select_file
+        if find_labels and (samples := _find_samples(replace(plain, options=options), open_file, warnings)):
+            return replace(plain, layout=LAYOUT, samples=samples, warnings=warnings.messages())
+        if options.labels and (options.format == "files" or not directory):
+            raise NotATable(_NO_CLASSES)
+        select = partial(_select_in_directory, find_labels=find_labels) if directory else _select_file
         if (selection := select(openers, options, warnings)) is None:
-            if options != ReadOptions():
+            if options.labels:
+                raise NotATable(_NO_CLASSES)
+            if replace(options, labels=None, splits=None) != ReadOptions():
                 raise NotATable(f"the format of {abbreviate(list(openers))} is unknown: set the option format")
             return replace(plain, warnings=warnings.messages())
+        if find_labels:
+            _label_table(selection, openers, options, warnings)
         manifest = _describe_table(replace(plain, options=options), selection, open_file, warnings)
     except NotATable as error:
         uniform = len({SUFFIXES.get(suffix_of(name)) for name in openers}) == 1
@@ -95,9 +123,65 @@ def describe(
     return replace(manifest, warnings=warnings.messages())
 
 
+def _find_samples(manifest: Manifest, open_file: Callable[[File], Any], warnings: Warnings) -> SampleLayout | None:
+    """Return the labelled files of a directory, or None if it holds a table or has no labels."""
+    options, files = manifest.options, {file.name: file for file in manifest.files}
+    names = [name for name in files if not (is_auxiliary(name) or _COMPANION.search(name) or "__MACOSX/" in name)]
+    any_file = options.labels and (options.format == "files" or not any(suffix_of(name) in SUFFIXES for name in names))
+    if options.format not in {None, "files"} or not (any_file or metadata_files(names) or media_files(names)):
+        return None
+    splits: Splits | None = {} if options.splits is False else None
+    if splits is None and "README.md" in files:
+        with open_file(files["README.md"]) as card:
+            splits = splits_by_card(card.read(CARD_BYTES_MAX), names, options.config)
+    if splits:
+        declared = {name for members in splits.values() for name in members}
+        beside = [n for n in metadata_files(names) if any(d.startswith(n[: n.rfind("/") + 1]) for d in declared)]
+        names = sorted(declared.union(beside))
+    elif options.config is not None:
+        return None
+    tables, media = metadata_files(names), media_files(names)
+    if splits is None:
+        splits = splits_above_classes(names) or splits_above_classes(media)
+    finder = SampleFinder(manifest.files, names, splits, warnings.add)
+    if tables and not options.labels:
+        try:
+            if len(formats := {SUFFIXES[suffix_of(name)] for name in tables}) > 1:
+                raise NotATable("the metadata files differ in format")
+            if formats == {"csv"} and options.header is None and not options.names:
+                manifest = replace(manifest, options=replace(options, header=True))
+            metadata = _describe_table(manifest, Selection(formats.pop(), tables), open_file, warnings)
+            return finder.by_metadata(metadata, open_file)
+        except (NotATable, MissingLibrary) as error:
+            warnings.add(tables[0], f"not joined to the files, because {error}: fix that, or set labels to false")
+    return finder.by_class(media or (names if any_file else []), forced=bool(options.labels))
+
+
+def _label_table(selection: Selection, openers: Mapping[str, Any], options: ReadOptions, warnings: Warnings) -> None:
+    """Add the classes of text files to a selection, and those of other tables on request."""
+    names, forced = selection.names, bool(options.labels)
+    if partition_types(names) and not forced:
+        return
+    parsed = replace(options, labels=None, splits=None, config=None, encoding=None) != ReadOptions()
+    text = selection.format == "text" or (not parsed and all(suffix_of(name) == "txt" for name in names))
+    classes = find_classes(
+        names, selection.splits, partial(warnings.add, "") if text else lambda _: None, forced=forced
+    )
+    if forced and not classes:
+        raise NotATable(_NO_CLASSES)
+    if classes and text and is_prose([TableFile(name, openers[name]) for name in names]):
+        selection.format = "text"
+    if forced or selection.format == "text":
+        selection.classes = classes
+    elif classes:
+        directories = abbreviate(sorted(set(classes.values())), 3)
+        warnings.add("", f"the rows do not say which of {directories} they are from: set labels to true or false")
+
+
 def _describe_table(
     manifest: Manifest, selection: Selection, open_file: Callable[[File], Any], warnings: Warnings
 ) -> Manifest:
+    connector = connector_class(selection.format)
     from replica.datasets.content.table import Table
 
     index = {file.name: number for number, file in enumerate(manifest.files)}
@@ -107,14 +191,17 @@ def _describe_table(
         TableFile(name, partial(open_file, manifest.files[index[name]]), split_of.get(name, ""))
         for name in selection.names
     ]
-    options = manifest.options
-    form, rows = connector_class(selection.format).learn(members, options, warnings.add)
+    options = replace(manifest.options, format="text") if selection.format == "text" else manifest.options
+    form, rows = connector.learn(members, options, warnings.add)
     layout = TableLayout(
         members=tuple(index[name] for name in selection.names),
         rows=tuple(rows),
         splits={split: tuple(position[name] for name in names) for split, names in selection.splits.items()},
         partitions=partition_types(selection.names),
+        classes=selection.classes,
     )
+    if selection.classes:
+        manifest = replace(manifest, layout=LAYOUT)
     manifest = replace(manifest, format=selection.format, form=form, table=layout)
     Table(manifest, open_file).check(warnings.add)
     return manifest
@@ -141,7 +228,9 @@ def _select_file(openers: Mapping[str, Any], options: ReadOptions, warnings: War
     return Selection(found, [name]) if found else None
 
 
-def _select_in_directory(openers: Mapping[str, Any], options: ReadOptions, warnings: Warnings) -> Selection | None:
+def _select_in_directory(
+    openers: Mapping[str, Any], options: ReadOptions, warnings: Warnings, *, find_labels: bool
+) -> Selection | None:
     names = [
         name for name in openers if not (is_auxiliary(name) or _UNDERSCORED.search(name) or _COMPANION.search(name))
     ]
@@ -156,6 +245,10 @@ def _select_in_directory(openers: Mapping[str, Any], options: ReadOptions, warni
         names = list(dict.fromkeys(name for members in declared.values() for name in members))
     elif options.config is not None:
         raise NotATable(f"there is no README.md that declares the configuration {options.config!r}")
+    if classified := _classified_texts(names) if find_labels and options.format is None and not options.labels else []:
+        for name in sorted(set(names).difference(classified)):
+            warnings.add(name, "not a text file of a class, and left out of the table: set labels to false to keep it")
+        names = classified
     if (selection := _select_format(names, openers, options, warnings)) is None:
         return None
     if any(name.startswith("_delta_log/") for name in openers) and options.format is None:
@@ -172,7 +265,7 @@ def _select_in_directory(openers: Mapping[str, Any], options: ReadOptions, warni
         for name in selection.names:
             selection.splits.setdefault(name.partition("/")[0], []).append(name)
     else:
-        selection.splits = splits_by_name(selection.names)
+        selection.splits = (splits_above_classes if classified else splits_by_name)(selection.names)
     if selection.splits:
         assigned = Counter(name for members in selection.splits.values() for name in members)
         for name in selection.names:
@@ -185,6 +278,14 @@ def _select_in_directory(openers: Mapping[str, Any], options: ReadOptions, warni
         for name in filter(is_named_as_split, selection.names):
             warnings.add(name, "named like a split, and merged with files that are not: set splits to false to confirm")
     return selection
+
+
+def _classified_texts(names: Sequence[str]) -> list[str]:
+    """Return the text files if most files are, and they are in class directories."""
+    texts = [name for name in names if suffix_of(name) == "txt"]
+    if 2 * len(texts) <= len(names) or partition_types(texts):
+        return []
+    return texts if find_classes(texts, splits_above_classes(texts), lambda _: None, forced=False) else []
 
 
 def _select_format(

@@ -4,7 +4,8 @@ The manifest is stored in the version's property `MANIFEST`, and is immutable li
 each block and reuse blocks cached from other versions.
 
 In layout (format version) 1 it is always inline. In layout 2 one above `MANIFEST_BYTES_MAX` is a gzipped JSON file next
-to the data, and the property is a stub with that file's digest.
+to the data, and the property is a stub with that file's digest. Layout 3 adds labels, from class directories and from
+metadata files.
 """
 
 from __future__ import annotations
@@ -23,8 +24,11 @@ from replica.datasets.content.options import ReadOptions
 MANIFEST: Final = "synod.content"
 """The property of a version that holds its manifest."""
 
-LAYOUT: Final = 2
+LAYOUT: Final = 3
 """The manifest's format version. A reader rejects later ones."""
+
+UNLABELLED_LAYOUT: Final = 2
+"""The format version of a manifest without labels, so that earlier releases can read it."""
 
 MANIFEST_BYTES_MAX: Final = 160 << 10
 """A metadata object is limited to 256 KiB; the rest is left for user properties."""
@@ -91,6 +95,23 @@ class TableLayout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     """Positions in `members` by split."""
     partitions: dict[str, str] = {}
     """Arrow type names by partition column."""
+    classes: dict[str, str] = {}
+    """Class names by directory."""
+
+
+class SampleLayout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """How the files of a version without a table form labelled samples."""
+
+    members: tuple[int, ...]
+    """Each sample's first file, as an index into `Manifest.files`."""
+    splits: dict[str, tuple[int, ...]] = {}
+    """Positions in `members` by split."""
+    classes: dict[str, str] = {}
+    """Class names by directory."""
+    metadata: Manifest | None = None
+    """The table of the metadata files. It lists no files, and refers to those of the version."""
+    rows: tuple[int, ...] = ()
+    """Each sample's row in that table, or -1."""
 
 
 class Manifest(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -115,6 +136,9 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """In a stub: the file that holds the whole manifest."""
     external_uri: str = ""
     """The directory of `external`, if that is not the version's URI."""
+    samples: SampleLayout | None = None
+    find_labels: bool = False
+    """In an upload, which is described when it is read: whether to look for labels. Earlier releases did not."""
 
     def fits(self, bytes_max: int = MANIFEST_BYTES_MAX) -> bool:
         """Return True if the manifest is small enough to be stored inline."""

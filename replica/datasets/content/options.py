@@ -48,6 +48,8 @@ class ReadOptions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True,
     """One of the configurations in a Hugging Face data set card."""
     splits: bool | None = None
     """False: ignore names such as train and test, and read all files as one table."""
+    labels: bool | None = None
+    """True: each file's directory is its class. False: ignore class directories and metadata files."""
 
 
 def read_options(given: ReadOptions | Mapping[str, Any] | None) -> ReadOptions:

@@ -19,6 +19,7 @@ from multiprocessing.context import get_spawning_popen
 from pathlib import Path
 from typing import Any, Literal, SupportsIndex
 
+from replica.datasets.content.class_directories import ClassLabels
 from replica.datasets.content.fileset import FileSet
 from replica.datasets.content.manifest import File
 
@@ -104,7 +105,14 @@ class Rows(Samples):
 class Files(Samples):
     """Files as dicts with their ``name`` and their verified ``content``."""
 
-    def __init__(self, fileset: FileSet, files: Sequence[File], transform: Transform | None) -> None:
+    def __init__(
+        self,
+        fileset: FileSet,
+        files: Sequence[File],
+        transform: Transform | None,
+        classes: dict[str, str] | None = None,
+    ) -> None:
+        self._labels = ClassLabels(classes or {})
         self._fileset, self._files, self._transform = fileset, files, transform
 
     def __len__(self) -> int:
@@ -112,7 +120,7 @@ class Files(Samples):
 
     def _sample(self, index: int) -> Any:
         with self._fileset.open(self._files[index]) as reader:
-            sample = {"name": reader.name, "content": reader.read()}
+            sample = {"name": reader.name, "content": reader.read()} | self._labels.of(reader.name)
         return sample if self._transform is None else self._transform(sample)
 
 

@@ -44,6 +44,24 @@ def splits_by_name(names: Sequence[str]) -> Splits:
     return found if len(found) > 1 or any(len(members) == len(names) for members in found.values()) else {}
 
 
+def splits_above_classes(names: Sequence[str]) -> Splits:
+    """Like `splits_by_name`, but the outermost directory decides: ``test/train/1.png`` is a test image of a train."""
+    found = splits_by_name(names)
+    if sum(map(len, found.values())) == len(set[str]().union(*found.values())):
+        return found
+
+    def outermost(name: str) -> str:
+        return next((part for part in name.split("/") if any(names_split(part, split) for split in found)), "")
+
+    found = {split: [n for n in members if names_split(outermost(n), split)] for split, members in found.items()}
+    return {split: members for split, members in found.items() if members}
+
+
+def names_split(directory: str, split: str) -> bool:
+    """Return True if a directory's name stands for a split, as ``val2017`` does for ``validation``."""
+    return directory == split or (split in _WORD and _WORD[split].search(f"{directory}/") is not None)
+
+
 def is_named_as_split(name: str) -> bool:
     """Return True for a file such as ``train.csv``."""
     return re.fullmatch("|".join(KEYWORDS.values()), name.rpartition("/")[2].partition(".")[0].lower()) is not None

@@ -10,6 +10,7 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from replica.datasets.content.class_directories import LABEL_TYPES, ClassLabels
 from replica.datasets.content.connectors.registry import FileWarn, connector_class
 from replica.datasets.content.connectors.schemas import conform, make_batch
 from replica.datasets.content.connectors.type_inference import TYPES
@@ -32,6 +33,11 @@ class Table:
         stored = self._connector.schema
         partitions = {} if layout is None else layout.partitions
         self._shadowed = [name for name in partitions if name in stored.names]
+        self._labels = ClassLabels({} if layout is None else layout.classes)
+        if self._labels.names:
+            if taken := [name for name in LABEL_TYPES if name in stored.names or name in partitions]:
+                raise NotATable(f"the table already has a column {taken[0]!r}: set labels to false")
+            partitions = partitions | LABEL_TYPES
         self._partitions = {name: kind for name, kind in partitions.items() if name not in stored.names}
         fields = [*stored, *(pa.field(name, pa.type_for_alias(kind)) for name, kind in self._partitions.items())]
         self.schema = pa.schema(
@@ -82,10 +88,8 @@ class Table:
 
     def _partition_scalars(self, index: int) -> dict[str, Any]:
         values = partition_values(self._files[index].name) if self._partitions else {}
-        return {
-            name: pa.scalar(values.get(name), pa.string()).cast(self.schema.field(name).type)
-            for name in self._partitions
-        }
+        values |= self._labels.of(self._files[index].name)
+        return {name: pa.scalar(values.get(name)).cast(self.schema.field(name).type) for name in self._partitions}
 
 
 def all_of(conditions: Sequence[Condition]) -> Any:

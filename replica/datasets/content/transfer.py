@@ -31,7 +31,7 @@ from replica.datasets.content.file_store import (
 )
 from replica.datasets.content.fileset import FileSet
 from replica.datasets.content.listing import check_name, list_files
-from replica.datasets.content.manifest import LAYOUT, MANIFEST, MANIFEST_BYTES_MAX, Manifest, combined_digest
+from replica.datasets.content.manifest import MANIFEST, MANIFEST_BYTES_MAX, UNLABELLED_LAYOUT, Manifest, combined_digest
 from replica.datasets.content.sources import Source, absolute_uri, file_name, is_web
 
 __all__ = ["Upload", "upload", "describe", "download"]
@@ -98,7 +98,7 @@ def upload(
         store_files(origin, target, files, meter, owned=True)
     else:
         store_file(origin, target.child(name), files[0], meter, owned=True)
-    manifest = Manifest(layout=LAYOUT, files=files)
+    manifest = Manifest(layout=UNLABELLED_LAYOUT, files=files, find_labels=directory)
     if not manifest.fits(inline_bytes_max):
         manifest = store_manifest(manifest, target)
         if not directory:
@@ -124,7 +124,7 @@ def describe(uri: str, *, storage_options: Mapping[str, Any] | None = None) -> U
     return Upload(
         source.uri + "/" * directory,
         combined_digest(files) if directory else files[0].digest,
-        {MANIFEST: Manifest(layout=LAYOUT, files=files).as_property()},
+        {MANIFEST: Manifest(layout=UNLABELLED_LAYOUT, files=files, find_labels=directory).as_property()},
         sum(each.size for each in files),
         len(files),
     )

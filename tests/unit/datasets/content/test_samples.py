@@ -61,7 +61,7 @@ def test_a_package_has_the_rows_that_its_split_selects(md):
 
 def test_files_are_accessible_by_index_and_by_split(directory):
     data = directory({"README.md": "# Card", "train/cat/1.png": "c", "train/dog/2.png": "d", "test/cat/3.png": "t"})
-    assert (len(data), data[0]) == (3, {"name": "test/cat/3.png", "content": b"t"})
+    assert (len(data), data[0]) == (3, {"name": "test/cat/3.png", "content": b"t", "label": 0, "label_name": "cat"})
     assert sorted(data.split("train").by_file(transform=itemgetter("content")).shard(seed=1)) == [b"c", b"d"]
 
 
@@ -125,7 +125,9 @@ def test_a_pytorch_loader_with_two_workers_sees_each_row_once(data, start):
 
 def test_images_whose_names_begin_with_an_underscore_are_samples(directory):
     images = ["train/_DSC0001.JPG", "train/_other/1.png", "train/a.png"]
-    data = directory(dict.fromkeys([*images, "_SUCCESS", "train/_started_12", "_temporary/0/b.png", "README.md"], "x"))
+    data = directory(
+        dict.fromkeys([*images, "_SUCCESS", "train/_started_12", "_temporary/0/b.png", "README.md"], "x"), labels=False
+    )
     assert [each["name"] for each in data] == [each["name"] for each in data.split("train")] == images
 
 

@@ -1,0 +1,74 @@
+"""`LabelledFiles`, the samples of a version with class directories or metadata files."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from functools import partial
+from itertools import accumulate
+from pathlib import Path
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from replica.datasets.content.class_directories import ClassLabels
+from replica.datasets.content.file_references import resolve_references
+from replica.datasets.content.fileset import FileSet
+from replica.datasets.content.manifest import Manifest, SampleLayout
+from replica.datasets.content.samples import Rows, Samples, Transform
+from replica.extras import extra
+
+
+class LabelledFiles(Samples):
+    """Files as dicts with their ``name``, their ``content``, and their class or the columns of their metadata."""
+
+    def __init__(self, fileset: FileSet, layout: SampleLayout, split: str | None, transform: Transform | None) -> None:
+        self._fileset, self._layout, self._transform = fileset, layout, transform
+        self._positions = range(len(layout.members)) if split is None else layout.splits[split]
+        self._labels = ClassLabels(layout.classes)
+        files = fileset.manifest.files
+        self._files = {file.name: file for file in files}
+        if layout.metadata is not None and (table := layout.metadata.table) is not None:
+            self._rows = Rows(partial(_materialize, fileset, layout.metadata), None)
+            self._ends = list(accumulate(table.rows))
+            self._directories = [files[member].name.rpartition("/")[0] for member in table.members]
+
+    def __len__(self) -> int:
+        return len(self._positions)
+
+    def _sample(self, index: int) -> Any:
+        position = self._positions[index]
+        if self._layout.rows and (row := self._layout.rows[position]) >= 0:
+            columns = resolve_references(self._rows[row], self._directories[bisect_right(self._ends, row)], self._load)
+            sample = {}
+            file = columns.pop("file_name") if isinstance(columns.get("file_name"), dict) else {}
+            for field, value in file.items():
+                key = field
+                while key in columns:
+                    key = f"file_{key}"
+                sample[key] = value
+            sample |= columns
+        else:
+            name = self._fileset.manifest.files[self._layout.members[position]].name
+            sample = self._load(name) | self._labels.of(name)
+        return sample if self._transform is None else self._transform(sample)
+
+    def _load(self, name: str) -> dict[str, Any]:
+        with self._fileset.open(self._files[name]) as reader:
+            return {"name": name, "content": reader.read()}
+
+
+def _materialize(fileset: FileSet, metadata: Manifest) -> Path:
+    """Copy the rows of the metadata files into the cache."""
+    with extra("data"):
+        import pyarrow as pa
+
+        from replica.datasets.content.table import Table
+
+    def write(file: Any) -> None:
+        table = Table(replace(metadata, files=fileset.manifest.files), fileset.open)
+        with pa.ipc.new_stream(file, table.schema) as writer:
+            for batch in table.batches(table.schema.names):
+                writer.write_batch(batch)
+
+    return fileset.cache.derived(repr((fileset.digest, msgspec.json.encode(metadata))), write)
