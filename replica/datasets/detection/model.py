@@ -35,7 +35,7 @@ class Settings:
     """Prior error rate."""
     evidence: float = 3000.0
     """Total sample weight of the pretraining data."""
-    rounds: int = 3
+    rounds: int = 6
     """Number of refits that exclude the table's suspect cells."""
     suspect_odds: float = 0.1
     """Error odds at or above which a cell is suspect."""

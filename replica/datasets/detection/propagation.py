@@ -17,7 +17,7 @@ from rapidfuzz.distance import Indel
 from replica.datasets.detection.labels import Labels
 from replica.datasets.detection.predictions import Predictions
 from replica.datasets.detection.repairs import Repair, Template, examples_needed, fields_of, repairs
-from replica.datasets.detection.table import Column, Floats, Table
+from replica.datasets.detection.table import Bits, Column, Floats, Table
 from replica.datasets.detection.values import CHARACTERS_MAX, form, is_missing, shape
 
 MODEL_WEIGHT: Final = 0.25
@@ -160,6 +160,10 @@ def _by_repair(labelled: _LabelledColumn, place: int, predictions: Predictions) 
         exempt = {column.values[code] for code in unfit}
         answers = [is_wrong for value, is_wrong, _ in labelled.labels if value in exempt]
         misses[unfit] = 0 if any(answers) else len(answers) + 1
+    # One error that contradicts a dependency says nothing about the values that the dependency supports.
+    supported = _supported_values(column, place, predictions)
+    if not any(wrong and supported[predictions.code(place, value)] for value, wrong, _ in labelled.labels):
+        hits[supported & (hits == 1)] = 0
     _blend(predictions, place, hits[column.codes], misses[column.codes])
     predictions.suggest(place, repaired[column.codes])
 
@@ -172,7 +176,7 @@ def _by_value(
     hits, misses = np.zeros((2, len(column.values)))
     anywhere, corrupt = np.zeros((2, len(column.values)), dtype=bool)
     corrections: dict[int, set[str]] = {}
-    supported = np.bincount(column.codes, predictions.supported[place], len(column.values)) > column.counts / 2
+    supported = _supported_values(column, place, predictions)
     for (value, wrong, right), explained in zip(labelled.labels, contextual, strict=True):
         code = predictions.code(place, value)
         (hits if wrong else misses)[code] += 1
@@ -200,6 +204,11 @@ def _by_value(
         if len(values) == 1 and hits[code] and (related or hits[code] > 1 or labelled.right == {right}):
             suggested[code] = predictions.code(place, right)
     predictions.suggest(place, np.where(reach, suggested[column.codes], -1))
+
+
+def _supported_values(column: Column, place: int, predictions: Predictions) -> Bits:
+    """Return which distinct values agree with a dependency in most of their rows."""
+    return np.bincount(column.codes, predictions.supported[place], len(column.values)) > column.counts / 2
 
 
 def _blend(predictions: Predictions, place: int, hits: Floats, misses: Floats) -> None:

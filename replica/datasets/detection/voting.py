@@ -91,7 +91,18 @@ class GroupVote:
             predictions.suggest(place, proposed)
             predictions.supported[place] = (wrong < 0.5) & (others > 1)
             predictions.contextual[place] = others > 1
+        elif dependency.confidence > 0.5:
+            # The labels refute the dependency, so the classifier must not take its exceptions for misplaced values.
+            predictions.probabilities[place, self._plausible_exceptions(leading)] *= 2 * confidence
         return dataclasses.replace(dependency, confidence=confidence)
+
+    def _plausible_exceptions(self, leading: Ints) -> Ints:
+        """Return the exceptions whose value occurs in other groups too, and has the form of its group's majority."""
+        column = self._column
+        rows = self._voters[self._choice[self._voters] != leading[self._voters]]
+        rows = rows[column.counts[column.codes[rows]] > self._counts[self._choice[rows]]]
+        forms = np.array([form(value) for value in column.values], dtype=object)
+        return np.asarray(rows[forms[column.codes[rows]] == forms[self._value[leading[rows]]]])
 
     def _leading(self, scores: Floats | Ints) -> Ints:
         """Return for each row the best candidate of its group, or -1."""
