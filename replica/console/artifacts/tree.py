@@ -19,7 +19,7 @@ from replica.metadata.backend import Backend
 from replica.metadata.mlflow.built_in import find_type
 from replica.metadata.mlflow.listing_cache import ListingCache, written_objects
 from replica.metadata.model import FILE_TYPE, SERIAL_BITS
-from replica.metadata.storage.keys import hexadecimal, trailing_id
+from replica.metadata.storage.keys import EdgeCode, hexadecimal, trailing_id
 
 
 class Mount(NamedTuple):
@@ -138,7 +138,7 @@ class _FileListing:
 
     def __init__(self, backend: Backend, root: ArtifactRoot, run: int, file_type: int) -> None:
         self.db, self._reader, self._root = backend.db, backend.reader, root
-        outputs = backend.keys.edges_of(run, b"do")
+        outputs = backend.keys.edges_of(run, EdgeCode.OUTPUTS)
         first, last = (outputs + hexadecimal(number << SERIAL_BITS) for number in (file_type, file_type + 1))
         self.bounds = first, last
 

@@ -17,6 +17,7 @@ from replica.metadata.objects.reader import ObjectReader
 from replica.metadata.storage.database import Database
 from replica.metadata.storage.file_paths import upload_directory
 from replica.metadata.storage.identity import StoreIdentity
+from replica.metadata.storage.keys import EdgeCode
 
 if TYPE_CHECKING:
     from replica.datasets.content import Cache, Data, ReadOptions
@@ -47,7 +48,7 @@ class ContentStore:
         if not isinstance(found, Artifact):
             raise InvalidValue(f"{found.label} is not an artifact, so it has no data")
         is_package = found.type == "synod.package"
-        parts = await self._reader.neighbours(found, b"ud", revision, Artifact) if is_package else []
+        parts = await self._reader.neighbours(found, EdgeCode.DEPENDENCIES, revision, Artifact) if is_package else []
         return Data(found, parts, cache=cache, storage_options=storage_options)
 
     async def draft(

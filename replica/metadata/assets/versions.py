@@ -49,7 +49,7 @@ from replica.metadata.objects.types import TypeCatalog
 from replica.metadata.objects.writer import ObjectWriter, new_object
 from replica.metadata.storage.codec import decode_object, encode
 from replica.metadata.storage.database import Database, reclaiming
-from replica.metadata.storage.keys import ALIAS, PLAIN_BYTES_MAX, trailing_id, validate_text
+from replica.metadata.storage.keys import ALIAS, PLAIN_BYTES_MAX, EdgeCode, trailing_id, validate_text
 from replica.metadata.storage.transaction import TransactionBuilder
 
 LATEST: Final = "latest"
@@ -101,7 +101,8 @@ class AssetStore:
             if before.state != DRAFT:
                 raise WrongState(f"{before.label} is already {before.state}")
             item, edges = await asyncio.gather(
-                txn.get(self._keys.asset(before.asset)), txn.get_prefix(self._keys.edges_of(identity, b"ud"))
+                txn.get(self._keys.asset(before.asset)),
+                txn.get_prefix(self._keys.edges_of(identity, EdgeCode.DEPENDENCIES)),
             )
             assert item is not None
             dependencies = [trailing_id(edge.key) for edge in edges]
@@ -450,7 +451,10 @@ class AssetStore:
     async def references(self, txn: TransactionBuilder, identity: int) -> list[str]:
         """Describe the references to an artifact. One that is added concurrently makes the transaction conflict."""
         aliases, dependants, consumers = await asyncio.gather(
-            *(txn.get_prefix(self._keys.edges_of(identity, code)) for code in (ALIAS, b"dd", b"di"))
+            *(
+                txn.get_prefix(self._keys.edges_of(identity, code))
+                for code in (ALIAS, EdgeCode.DEPENDENTS, EdgeCode.CONSUMERS)
+            )
         )
         objects = [self._keys.object(trailing_id(item.key)) for item in (*dependants, *consumers)]
         await txn.prefetch([*objects, *(self._keys.run_markers(trailing_id(item.key))[1] for item in consumers)])

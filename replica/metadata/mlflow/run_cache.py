@@ -30,7 +30,7 @@ from replica.metadata.mlflow.filters import Field
 from replica.metadata.model import SERIAL_BITS, AuditRecord, Context, Execution
 from replica.metadata.query.range_cache import REVISIONS_PER_READ
 from replica.metadata.storage.codec import decode_object
-from replica.metadata.storage.keys import trailing_id, type_number
+from replica.metadata.storage.keys import EdgeCode, trailing_id, type_number
 from replica.metadata.storage.reads import FETCHES_MAX
 
 ROWS_MAX: Final = 500_000
@@ -169,7 +169,7 @@ class RunCache:
 
     async def _read_rows(self, ids: Sequence[int], revision: int) -> list[Row]:
         objects = await self._backend.reader.read_stored(ids, revision)
-        edges = await self._db.fetch_prefixes([self._keys.edges_of(each, b"mc") for each in ids], revision)
+        edges = await self._db.fetch_prefixes([self._keys.edges_of(each, EdgeCode.CONTEXTS) for each in ids], revision)
         contexts = [[trailing_id(item.key) for item in items] for items in edges]
         experiments = await self._experiments.among([each for some in contexts for each in some], revision)
         rows: list[Row] = []
@@ -185,12 +185,12 @@ class RunCache:
     async def _members(self, experiment: Context) -> list[int]:
         """Return the ids of an experiment's runs, in ascending order."""
         numbers = await self._execution_types(self.revision)
-        found = await self._listed(self._keys.edges_of(experiment.id, b"mm"), numbers)
+        found = await self._listed(self._keys.edges_of(experiment.id, EdgeCode.MEMBERS), numbers)
         if mapping.experiment_id_of(experiment) == mapping.DEFAULT_EXPERIMENT_ID:
             unassigned = await self._listed(self._keys.objects, numbers)
             for other in await self._experiments.all(self.revision):
                 if unassigned:
-                    unassigned -= await self._listed(self._keys.edges_of(other.id, b"mm"), numbers)
+                    unassigned -= await self._listed(self._keys.edges_of(other.id, EdgeCode.MEMBERS), numbers)
             found |= unassigned
         return sorted(found)
 

@@ -23,7 +23,7 @@ from replica.metadata.mlflow.run_cache import Row, RunCache
 from replica.metadata.model import LOGGED_MODEL_TYPE, Artifact, Execution
 from replica.metadata.objects.params import decode_param
 from replica.metadata.objects.tags import decode_tag
-from replica.metadata.storage.keys import INDEXED_BYTES_MAX, decode_number, trailing_id, type_number
+from replica.metadata.storage.keys import INDEXED_BYTES_MAX, EdgeCode, decode_number, trailing_id, type_number
 
 INDEX_SCAN_MIN: Final = 1000
 """From this many missing values on, the index is scanned."""
@@ -153,7 +153,9 @@ class ColumnLoader:
 
     async def _read_parents(self, ids: Sequence[int]) -> dict[int, str]:
         revision = self._cache.revision
-        edges = await self._db.fetch_prefixes([self._keys.edges_of(each, b"rw") for each in ids], revision)
+        edges = await self._db.fetch_prefixes(
+            [self._keys.edges_of(each, EdgeCode.PARENT_RUN) for each in ids], revision
+        )
         parents = {each: trailing_id(items[0].key) for each, items in zip(ids, edges, strict=True) if items}
         runs = await self._backend.reader.read_stored(set(parents.values()), revision)
         run_ids = {each.id: mapping.run_id_of(each) for each in runs if isinstance(each, Execution)}
@@ -161,7 +163,7 @@ class ColumnLoader:
 
     async def _read_datasets(self, ids: Sequence[int]) -> list[list[dict[str, str | None]]]:
         revision = self._cache.revision
-        edges = await self._db.fetch_prefixes([self._keys.edges_of(each, b"ui") for each in ids], revision)
+        edges = await self._db.fetch_prefixes([self._keys.edges_of(each, EdgeCode.INPUTS) for each in ids], revision)
         used = await self._backend.reader.read_stored(
             {trailing_id(item.key) for each in edges for item in each}, revision
         )

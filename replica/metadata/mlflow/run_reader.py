@@ -35,7 +35,7 @@ from replica.metadata.model import (
 )
 from replica.metadata.objects.params import decode_param
 from replica.metadata.objects.tags import decode_tag_pair
-from replica.metadata.storage.keys import trailing_id, type_number
+from replica.metadata.storage.keys import EdgeCode, trailing_id, type_number
 from replica.metadata.tracking.lifecycle import is_unfinished
 
 READ_RUNS: Final = 256
@@ -105,10 +105,10 @@ class RunReader:
         found = []
         for item in edges:
             code = item.key[-18:-16]
-            if code in {b"mc", b"rw", b"ui", b"do"}:
+            if code in {EdgeCode.CONTEXTS, EdgeCode.PARENT_RUN, EdgeCode.INPUTS, EdgeCode.OUTPUTS}:
                 other = trailing_id(item.key)
                 # A run may have many files, which need not be read.
-                if code != b"do" or await self._is_logged_model(other, revision):
+                if code != EdgeCode.OUTPUTS or await self._is_logged_model(other, revision):
                     found.append((code, other, item.value.decode()))
         return found
 
@@ -135,7 +135,7 @@ def _assemble(
                 tags.setdefault(PARENT_TAG, mapping.run_id_of(parent))
             case Artifact() as model if model.type == LOGGED_MODEL_TYPE:
                 model_id = (model.external_id or "").removeprefix(mapping.MODEL_PREFIX)
-                if code == b"do":
+                if code == EdgeCode.OUTPUTS:
                     outputs.model_outputs.append(ModelOutput(model_id, mapping.output_step(role)))
                 else:
                     inputs.model_inputs.append(ModelInput(model_id))

@@ -29,7 +29,7 @@ from replica.metadata.model import FAILED, LEASE_ENDED, RUN_TYPE, RUNNING, SERIA
 from replica.metadata.properties import merge_properties, validate_name
 from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.database import reclaiming
-from replica.metadata.storage.keys import trailing_id
+from replica.metadata.storage.keys import EdgeCode, trailing_id
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.tracking.lifecycle import define_built_in
 
@@ -90,7 +90,7 @@ class RunStore:
 
     async def describe(self, run: Execution, revision: int) -> RunInfo:
         """Return the attributes of an execution."""
-        (edges,) = await self._db.fetch_prefixes([self._keys.edges_of(run.id, b"mc")], revision)
+        (edges,) = await self._db.fetch_prefixes([self._keys.edges_of(run.id, EdgeCode.CONTEXTS)], revision)
         return mapping.to_run_info(run, await self._experiments.id_among(edges, revision))
 
     async def find_for_update(
@@ -125,7 +125,7 @@ class RunStore:
 
     async def read_experiment_id(self, txn: TransactionBuilder, identity: int) -> str:
         """Return MLflow's id of a run's experiment, and require that the run is not moved before the commit."""
-        edges = await txn.get_prefix(self._keys.edges_of(identity, b"mc"))
+        edges = await txn.get_prefix(self._keys.edges_of(identity, EdgeCode.CONTEXTS))
         return await self._experiments.id_among(edges, txn.revision)
 
     async def create(
@@ -217,7 +217,7 @@ class RunStore:
 
         async def change(txn: TransactionBuilder, before: Execution) -> Execution:
             require_active(await self._experiments.read_for_update(txn, experiment))
-            edges = await txn.get_prefix(self._keys.edges_of(identity, b"mc"))
+            edges = await txn.get_prefix(self._keys.edges_of(identity, EdgeCode.CONTEXTS))
             old = await self._experiments.among([trailing_id(item.key) for item in edges], txn.revision)
             for each in old:
                 for key in self._keys.edge("member", identity, each):
@@ -254,7 +254,7 @@ class RunStore:
         experiment = await self._experiments.ensure(require("experiment_id", experiment_id))
         if mapping.is_deleted(experiment) == deleted:
             raise not_found(f"No {'active' if deleted else 'deleted'} Experiment with id={experiment_id} exists.")
-        members = self._keys.edges_of(experiment.id, b"mm")
+        members = self._keys.edges_of(experiment.id, EdgeCode.MEMBERS)
 
         async def cascade(ids: Sequence[int]) -> None:
             for at in range(0, len(ids), CASCADE_RUNS):
@@ -286,7 +286,9 @@ class RunStore:
 
         Returns True if the run had such an edge.
         """
-        old = [] if identity in txn.created else await txn.get_prefix(self._keys.edges_of(identity, b"rw"))
+        old = (
+            [] if identity in txn.created else await txn.get_prefix(self._keys.edges_of(identity, EdgeCode.PARENT_RUN))
+        )
         for edge in old:
             for key in self._keys.edge("part", identity, trailing_id(edge.key)):
                 txn.delete(key)
@@ -300,7 +302,7 @@ class RunStore:
         for _ in range(ANCESTORS_MAX):
             if ancestor == identity:
                 return False
-            edges = await txn.get_prefix(self._keys.edges_of(ancestor, b"rw"))
+            edges = await txn.get_prefix(self._keys.edges_of(ancestor, EdgeCode.PARENT_RUN))
             if not edges:
                 return True
             ancestor = trailing_id(edges[0].key)

@@ -26,7 +26,7 @@ from replica.metadata.objects.staging import staged_ids
 from replica.metadata.objects.types import TypeCatalog
 from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import ALIAS, KIND_AT_SOURCE, KIND_AT_TARGET, trailing_id
+from replica.metadata.storage.keys import ALIAS, KIND_AT_SOURCE, KIND_AT_TARGET, EdgeCode, trailing_id
 
 T = TypeVar("T", Artifact, Execution, Context)
 
@@ -93,20 +93,20 @@ class ObjectReader:
 
     async def contexts_of(self, ref: Ref, *, at: int | None = None) -> list[Context]:
         """Return the contexts that an artifact or execution belongs to."""
-        return await self.neighbours(ref, b"mc", at, Context)
+        return await self.neighbours(ref, EdgeCode.CONTEXTS, at, Context)
 
     async def parents_of(self, context: Ref, *, at: int | None = None) -> list[Context]:
         """Return the direct parents of a context."""
-        return await self.neighbours(context, b"pp", at, Context)
+        return await self.neighbours(context, EdgeCode.PARENT_CONTEXTS, at, Context)
 
     async def children_of(self, context: Ref, *, at: int | None = None) -> list[Context]:
         """Return the direct children of a context."""
-        return await self.neighbours(context, b"pc", at, Context)
+        return await self.neighbours(context, EdgeCode.CHILD_CONTEXTS, at, Context)
 
     async def members_of(self, context: Ref, *, at: int | None = None) -> AsyncIterator[AnyObject]:
         """Yield the artifacts and executions of a context."""
         revision = await self._db.at(at)
-        prefix = self._keys.edges_of(id_of(context), b"mm")
+        prefix = self._keys.edges_of(id_of(context), EdgeCode.MEMBERS)
         async for page in self._db.scan_prefix(prefix, revision, keys_only=True):
             for found in await self.objects_at([trailing_id(item.key) for item in page], revision):
                 if found is not None:

@@ -36,7 +36,7 @@ from replica.metadata.properties import merge_properties, validate_custom, valid
 from replica.metadata.storage.addresses import root_uri, split_address, to_address
 from replica.metadata.storage.codec import decode_address, decode_object, encode_object, index_entries
 from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import LAYOUT_3, trailing_id
+from replica.metadata.storage.keys import LAYOUT_3, EdgeCode, trailing_id
 from replica.metadata.storage.transaction import TransactionBuilder
 
 O = TypeVar("O", bound=Artifact | Execution | Context)  # noqa: E741 - an object
@@ -165,7 +165,7 @@ class ObjectWriter:
                 here = pending.pop()
                 if here == child:
                     raise CyclicParent(f"context {child} would become its own ancestor through {parent_id}")
-                for item in await txn.get_prefix(self._keys.edges_of(here, b"pp")):
+                for item in await txn.get_prefix(self._keys.edges_of(here, EdgeCode.PARENT_CONTEXTS)):
                     ancestor = trailing_id(item.key)
                     if ancestor not in seen:
                         seen.add(ancestor)

@@ -20,7 +20,7 @@ from replica.metadata.query.indexes import Index, IndexSelector
 from replica.metadata.query.plan import NO_RELATED_DATA, QueryPlan, RelatedData, field_getter
 from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import hexadecimal, type_number
+from replica.metadata.storage.keys import EdgeCode, hexadecimal, type_number
 
 CANDIDATE_BATCH: Final = 512
 """Candidates that are read and filtered at once."""
@@ -108,12 +108,12 @@ class CandidateScanner:
             ids, contexts = await self.resolve_lookup(plan.lookup, plan)
             if len(contexts) == 1:
                 # The members of a context are stored in id order.
-                members = self._keys.edges_of(contexts.pop(), b"mm")
+                members = self._keys.edges_of(contexts.pop(), EdgeCode.MEMBERS)
                 async for batch in read_listed(*within(members, min(numbers), max(numbers))):
                     yield batch
                 return
             for context in contexts:
-                ids.update(await self._db.read_ids(self._keys.edges_of(context, b"mm"), revision))
+                ids.update(await self._db.read_ids(self._keys.edges_of(context, EdgeCode.MEMBERS), revision))
             async for batch in read_ids(filter(is_possible, ids)):
                 yield batch
             return
@@ -190,7 +190,9 @@ class CandidateScanner:
         context_ids: dict[int, list[int]] = {}
         for begin in range(0, len(ids), EDGE_BATCH):
             batch = ids[begin : begin + EDGE_BATCH]
-            edges = await asyncio.gather(*(self._reader.read_edges(each, b"mc", revision) for each in batch))
+            edges = await asyncio.gather(
+                *(self._reader.read_edges(each, EdgeCode.CONTEXTS, revision) for each in batch)
+            )
             context_ids |= {each: [edge.target for edge in targets] for each, targets in zip(batch, edges, strict=True)}
         distinct = list(dict.fromkeys(context for targets in context_ids.values() for context in targets))
         contexts = await self._reader.read_stored(distinct, revision)

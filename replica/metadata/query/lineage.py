@@ -17,12 +17,17 @@ from replica.metadata.query.candidates import EDGE_BATCH, CandidateScanner
 from replica.metadata.query.finder import Finder
 from replica.metadata.results import Lineage
 from replica.metadata.storage.database import Database
+from replica.metadata.storage.keys import EdgeCode
 
 NODES_MAX: Final = 100_000
 """Maximum number of nodes in a lineage graph."""
 
 Direction: TypeAlias = Literal["up", "down", "both"]
-_EDGE_CODES: Final[Mapping[str, tuple[bytes, ...]]] = {"up": (b"u",), "down": (b"d",), "both": (b"d", b"u")}
+_EDGE_CODES: Final[Mapping[str, tuple[bytes, ...]]] = {
+    "up": (EdgeCode.UPSTREAM,),
+    "down": (EdgeCode.DOWNSTREAM,),
+    "both": (EdgeCode.DOWNSTREAM, EdgeCode.UPSTREAM),
+}
 
 
 class _Graph(msgspec.Struct):

@@ -23,7 +23,7 @@ from replica.metadata.query.indexes import Index, IndexSelector
 from replica.metadata.query.plan import NULL_RANK, QueryPlan, RelatedData, has_ambiguous_order
 from replica.metadata.query.range_cache import Pairs
 from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import encode_value, trailing_id
+from replica.metadata.storage.keys import EdgeCode, encode_value, trailing_id
 
 Cursor: TypeAlias = tuple[Any, ...] | None
 
@@ -228,7 +228,7 @@ class PageScanner:
             return plan
         _, contexts = await self._candidates.resolve_lookup(lookup, plan)
         for context in contexts:
-            members = self._keys.edges_of(context, b"mm")
+            members = self._keys.edges_of(context, EdgeCode.MEMBERS)
             if await self._is_large(members, prefix_end(members), plan.revision):
                 return msgspec.structs.replace(plan, lookup=None, residual=plan.node)
         return plan

@@ -25,7 +25,7 @@ from replica.metadata.query.plan import QueryPlan, RelatedData, field_getter
 from replica.metadata.rendering.run_frame import RunRow, require_pandas, to_run_frame
 from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.id_scan import scan_ids
-from replica.metadata.storage.keys import hexadecimal, trailing_id
+from replica.metadata.storage.keys import EdgeCode, hexadecimal, trailing_id
 from replica.metadata.storage.reads import FETCHES_MAX
 
 if TYPE_CHECKING:
@@ -109,7 +109,10 @@ class RunTableReader:
         newest_first = list(reversed(experiments))
         for start in range(0, len(newest_first), FETCHES_MAX):
             batch = newest_first[start : start + FETCHES_MAX]
-            reads = (self._list_ids(self._keys.edges_of(context, b"mm"), plan.types, revision) for context in batch)
+            reads = (
+                self._list_ids(self._keys.edges_of(context, EdgeCode.MEMBERS), plan.types, revision)
+                for context in batch
+            )
             for context, ids in zip(batch, await asyncio.gather(*reads), strict=True):
                 members |= dict.fromkeys(ids, experiments[context])
         return members

@@ -19,6 +19,7 @@ from replica.metadata.space.reports import Deletion
 from replica.metadata.storage.addresses import root_uri
 from replica.metadata.storage.database import reclaiming
 from replica.metadata.storage.file_paths import to_location
+from replica.metadata.storage.keys import EdgeCode
 
 
 class Search(Protocol):
@@ -126,7 +127,9 @@ class Deleter:
 
         async def select(revision: int) -> list[int]:
             await backend.reader.get(run, at=revision)
-            return superseded(await backend.reader.neighbours(run, b"do", revision, Artifact), count, pattern)
+            return superseded(
+                await backend.reader.neighbours(run, EdgeCode.OUTPUTS, revision, Artifact), count, pattern
+            )
 
         return await delete_selection(
             backend, select, Scope(sweep=True), default_policy(storage_options), dry_run=dry_run

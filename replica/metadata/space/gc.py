@@ -40,6 +40,7 @@ from replica.metadata.space.reports import Deletion, Progress, ignore_progress
 from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.database import reclaiming
 from replica.metadata.storage.file_paths import GROUP_BYTES, STORE_ID, STORES, parse_path
+from replica.metadata.storage.keys import EdgeCode
 
 GRACE_S: Final = 7 * 86_400.0
 
@@ -165,7 +166,7 @@ class GarbageCollector:
         ids: list[int] = []
         for begin in range(0, len(runs), GROUPS_IN_FLIGHT):
             reads = (
-                self._backend.reader.neighbours(run, b"do", revision, Artifact)
+                self._backend.reader.neighbours(run, EdgeCode.OUTPUTS, revision, Artifact)
                 for run in runs[begin : begin + GROUPS_IN_FLIGHT]
             )
             for outputs in await asyncio.gather(*reads):

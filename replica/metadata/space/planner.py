@@ -32,7 +32,7 @@ from replica.metadata.model import (
 from replica.metadata.objects.file_registry import path_of
 from replica.metadata.objects.tags import decode_tag
 from replica.metadata.storage.file_paths import enclosing_paths
-from replica.metadata.storage.keys import ALIAS, hexadecimal, trailing_id, type_number
+from replica.metadata.storage.keys import ALIAS, EdgeCode, hexadecimal, trailing_id, type_number
 
 Keep: TypeAlias = Literal["nothing", "used", "models"]
 
@@ -123,7 +123,15 @@ class Planner:
             self._steps |= level
             parents, level = list(level.values()), {}
             await self._load(
-                other for step in parents for other in step.node.neighbours(b"dd", b"do", b"rp", b"mm", b"pc")
+                other
+                for step in parents
+                for other in step.node.neighbours(
+                    EdgeCode.DEPENDENTS,
+                    EdgeCode.OUTPUTS,
+                    EdgeCode.CHILD_RUNS,
+                    EdgeCode.MEMBERS,
+                    EdgeCode.CHILD_CONTEXTS,
+                )
             )
             for parent in parents:
                 for child in self._owned(parent):
@@ -132,7 +140,7 @@ class Planner:
 
     def _owned(self, step: Step) -> Iterator[Node]:
         node, scope = step.node, self._scope
-        for output in self._at(node, b"do"):
+        for output in self._at(node, EdgeCode.OUTPUTS):
             if output.is_version and output.is_purged:
                 continue
             if output.obj.type in _LOGGED_TYPES:
@@ -147,11 +155,11 @@ class Planner:
         if not scope.cascade:
             return
         if not scope.sweep and not any(isinstance(owner, Context) for owner in step.owners):
-            yield from self._at(node, b"rp")
-        for member in self._at(node, b"mm", b"pc"):
-            contexts = self._outside(member, b"mc", b"pp")
+            yield from self._at(node, EdgeCode.CHILD_RUNS)
+        for member in self._at(node, EdgeCode.MEMBERS, EdgeCode.CHILD_CONTEXTS):
+            contexts = self._outside(member, EdgeCode.CONTEXTS, EdgeCode.PARENT_CONTEXTS)
             if isinstance(member.obj, Artifact):
-                if member.obj.type in _EXPERIMENT_TYPES and not contexts and not member.neighbours(b"uo"):
+                if member.obj.type in _EXPERIMENT_TYPES and not contexts and not member.neighbours(EdgeCode.PRODUCERS):
                     yield member
             elif any(type_number(context) == type_number(node.obj.id) for context in contexts):
                 self._keep(member, f"also belongs to another {node.obj.type}")
@@ -161,7 +169,9 @@ class Planner:
     def _is_kept_model(self, node: Node) -> bool:
         if self._scope.keep != "models" or node.obj.type == FILE_TYPE:
             return False
-        return node.is_version or (DELETED_PROPERTY not in node.obj.custom and bool(self._outside(node, b"mc")))
+        return node.is_version or (
+            DELETED_PROPERTY not in node.obj.custom and bool(self._outside(node, EdgeCode.CONTEXTS))
+        )
 
     def _spare_used(self) -> None:
         """Take the artifacts that stay out of the plan. Each may need others to stay."""
@@ -173,11 +183,11 @@ class Planner:
             node = step.node
             # A reference to a data set is shared by the runs of an experiment, and some may have been moved.
             may_stay = self._scope.keep != "nothing" or node.obj.type == DATASET_REFERENCE_TYPE
-            reasons = [f"{run}, which also produced it" for run in self._outside(node, b"uo")]
+            reasons = [f"{run}, which also produced it" for run in self._outside(node, EdgeCode.PRODUCERS)]
             if reasons := reasons + (self._users(node) if may_stay else []):
                 del self._steps[node.obj.id]
                 self._keep(node, f"is referenced by {', '.join(reasons[:3])}")
-                pending += node.neighbours(b"ud")
+                pending += node.neighbours(EdgeCode.DEPENDENCIES)
         self.kept = {identity: reason for identity, reason in self.kept.items() if identity not in self._steps}
 
     async def _find_mounts(self) -> None:
@@ -188,19 +198,19 @@ class Planner:
         runs = {identity for identity, step in self._steps.items() if isinstance(step.node.obj, Execution)}
         files = [step.node for step in self._steps.values() if _is_native_file(step.node.obj)]
         file_types = {type_number(file.obj.id) for file in files}
-        runs.update(run for file in files for run in file.neighbours(b"uo"))
+        runs.update(run for file in files for run in file.neighbours(EdgeCode.PRODUCERS))
         await self._load(runs)
         nodes = [self._nodes[run] for run in runs if run in self._nodes]
         await self._load(
-            other for run in nodes for other in run.neighbours(b"do") if type_number(other) not in file_types
+            other for run in nodes for other in run.neighbours(EdgeCode.OUTPUTS) if type_number(other) not in file_types
         )
         self._mounted = {}
         for run in nodes:
-            for version in self._remaining(run, b"do"):
+            for version in self._remaining(run, EdgeCode.OUTPUTS):
                 source = path_of(version.obj) if version.is_version else None
                 if source is None or source.kind != "mlflow" or source.name.startswith("m-"):
                     continue
-                for file in self._at(run, b"do"):
+                for file in self._at(run, EdgeCode.OUTPUTS):
                     if _is_native_file(file.obj) and _overlap(source.inner, file.obj.name or ""):
                         self._mounted[file.obj.id] = self._mounted[run.obj.id] = version.obj.label
 
@@ -208,8 +218,8 @@ class Planner:
         """Describe what needs an artifact and is not deleted with it."""
         users = [f"the alias {alias!r}" for alias in node.aliases]
         users += [f"the stage {node.stage}"] if node.stage else []
-        users += [f"{run}, which used it" for run in self._outside(node, b"di")]
-        return users + [f"{other.obj.label}, which used it" for other in self._remaining(node, b"dd")]
+        users += [f"{run}, which used it" for run in self._outside(node, EdgeCode.CONSUMERS)]
+        return users + [f"{other.obj.label}, which used it" for other in self._remaining(node, EdgeCode.DEPENDENTS)]
 
     def _refusal(self, step: Step) -> MetadataError | None:
         node, obj, scope = step.node, step.node.obj, self._scope
@@ -226,9 +236,12 @@ class Planner:
             return referenced(label, users, remedy='keep="used" (--keep used) deletes the rest' if step.owners else "")
         if scope.cascade or (scope.keep != "nothing" and isinstance(obj, Execution)):
             return None
-        outputs = [output for output in self._remaining(node, b"do") if output.obj.type not in _LOGGED_TYPES]
+        outputs = [output for output in self._remaining(node, EdgeCode.OUTPUTS) if output.obj.type not in _LOGGED_TYPES]
         parts = [f"{output.obj.id}, which it produced" for output in outputs]
-        parts += [f"{part.obj.id}, which belongs to it" for part in self._remaining(node, b"rp", b"mm", b"pc")]
+        parts += [
+            f"{part.obj.id}, which belongs to it"
+            for part in self._remaining(node, EdgeCode.CHILD_RUNS, EdgeCode.MEMBERS, EdgeCode.CHILD_CONTEXTS)
+        ]
         parts += ["its traces"] if node.has_traces else []
         return referenced(label, parts, remedy="cascade=True (--cascade) deletes them too") if parts else None
 

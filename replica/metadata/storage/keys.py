@@ -48,15 +48,37 @@ CONVERTED: Final = b"0"
 MERGED: Final = b"1"
 """After a metric's prefix, its two sequences of columns: from the chunks of earlier layouts, and from rows."""
 
+
+class EdgeCode:
+    """The codes in the keys of an object's edges, named for the neighbours that they lead to."""
+
+    CONSUMERS: Final = b"di"
+    INPUTS: Final = b"ui"
+    OUTPUTS: Final = b"do"
+    PRODUCERS: Final = b"uo"
+    DEPENDENTS: Final = b"dd"
+    DEPENDENCIES: Final = b"ud"
+    CONTEXTS: Final = b"mc"
+    MEMBERS: Final = b"mm"
+    PARENT_CONTEXTS: Final = b"pp"
+    CHILD_CONTEXTS: Final = b"pc"
+    PARENT_RUN: Final = b"rw"
+    CHILD_RUNS: Final = b"rp"
+
+    UPSTREAM: Final = b"u"
+    DOWNSTREAM: Final = b"d"
+    """The prefixes of the codes that lineage follows in each direction."""
+
+
 EDGE_CODES: Final[dict[EdgeKind, tuple[bytes, bytes]]] = {
-    "input": (b"di", b"ui"),
-    "output": (b"do", b"uo"),
-    "dependency": (b"dd", b"ud"),
-    "member": (b"mc", b"mm"),
-    "parent": (b"pp", b"pc"),
-    "part": (b"rw", b"rp"),
+    "input": (EdgeCode.CONSUMERS, EdgeCode.INPUTS),
+    "output": (EdgeCode.OUTPUTS, EdgeCode.PRODUCERS),
+    "dependency": (EdgeCode.DEPENDENTS, EdgeCode.DEPENDENCIES),
+    "member": (EdgeCode.CONTEXTS, EdgeCode.MEMBERS),
+    "parent": (EdgeCode.PARENT_CONTEXTS, EdgeCode.CHILD_CONTEXTS),
+    "part": (EdgeCode.PARENT_RUN, EdgeCode.CHILD_RUNS),
 }
-"""The code of each kind of edge at its source and at its target. In lineage, ``d`` is down and ``u`` is up."""
+"""The code of each kind of edge at its source and at its target."""
 
 KIND_AT_SOURCE: Final = {code[0]: kind for kind, code in EDGE_CODES.items()}
 KIND_AT_TARGET: Final = {code[1]: kind for kind, code in EDGE_CODES.items()}

@@ -18,6 +18,7 @@ from replica.metadata.metrics.rows import Chunk
 from replica.metadata.metrics.series import STEP_MAX
 from replica.metadata.model import Artifact
 from replica.metadata.objects.params import read_params
+from replica.metadata.storage.keys import EdgeCode
 from replica.metadata.tracking.attempts import SUPERSEDED, read_attempts
 from replica.metadata.tracking.recorder import SIGNAL_TAG
 from replica.metadata.tracking.records import End, Header, LoggedFile, Params, Record, Tags
@@ -82,7 +83,7 @@ async def plan_backfill(backend: Backend, header: Header) -> Backfill | None:
     if not later:
         return None
     end_step = min((attempt.step for attempt in later if attempt.step is not None), default=math.inf)
-    outputs = await backend.reader.neighbours(run, b"do", revision, Artifact)
+    outputs = await backend.reader.neighbours(run, EdgeCode.OUTPUTS, revision, Artifact)
     return Backfill(
         backend=backend,
         run=run,

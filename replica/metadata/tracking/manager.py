@@ -22,7 +22,7 @@ from replica.metadata.objects.params import batches, read_params, write_params
 from replica.metadata.objects.staging import roll_back_dead
 from replica.metadata.objects.tags import validate_tags
 from replica.metadata.properties import validate_custom, validate_name
-from replica.metadata.storage.keys import trailing_id
+from replica.metadata.storage.keys import EdgeCode, trailing_id
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.tracking import run as live
 from replica.metadata.tracking.lifecycle import end_run
@@ -172,11 +172,11 @@ class RunManager:
 
     async def child_runs(self, ref: Ref, *, at: int | None = None) -> list[Execution]:
         """Return the child runs of an execution, in id order."""
-        return await self._backend.reader.neighbours(ref, b"rp", at, Execution)
+        return await self._backend.reader.neighbours(ref, EdgeCode.CHILD_RUNS, at, Execution)
 
     async def parent_run(self, ref: Ref, *, at: int | None = None) -> Execution | None:
         """Return the parent run of an execution, or None."""
-        return next(iter(await self._backend.reader.neighbours(ref, b"rw", at, Execution)), None)
+        return next(iter(await self._backend.reader.neighbours(ref, EdgeCode.PARENT_RUN, at, Execution)), None)
 
     async def params(self, ref: Ref, *, at: int | None = None) -> dict[str, Any]:
         """Return the parameters of a run, by dotted name."""
@@ -198,7 +198,9 @@ class RunManager:
     async def files(self, ref: Ref, *, at: int | None = None) -> dict[str, Artifact]:
         """Return the files and directories that a run has logged, by name; of several with one name, the last."""
         files = [
-            each for each in await self._backend.reader.neighbours(ref, b"do", at, Artifact) if each.type == FILE_TYPE
+            each
+            for each in await self._backend.reader.neighbours(ref, EdgeCode.OUTPUTS, at, Artifact)
+            if each.type == FILE_TYPE
         ]
         files.sort(key=lambda each: (each.name, each.create_time_ms, each.created))
         return {each.name or "": each for each in files}

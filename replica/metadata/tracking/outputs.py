@@ -14,6 +14,7 @@ from replica.metadata.objects import staging
 from replica.metadata.objects.writer import new_object
 from replica.metadata.properties import validate_json
 from replica.metadata.storage.codec import encode, encode_object, index_entries
+from replica.metadata.storage.keys import EdgeCode
 from replica.metadata.storage.transaction import OPERATIONS_MAX, TransactionBuilder
 from replica.metadata.tracking.records import OutputSpec
 
@@ -161,7 +162,7 @@ class Publication:
 async def contexts_of(backend: Backend, txn: TransactionBuilder, run: int) -> list[int]:
     """Return the ids of the contexts that a run belongs to."""
     await txn.prefetch([backend.keys.object(run)])  # a blind attempt has no revision yet
-    return await backend.db.read_ids(backend.keys.edges_of(run, b"mc"), txn.revision)
+    return await backend.db.read_ids(backend.keys.edges_of(run, EdgeCode.CONTEXTS), txn.revision)
 
 
 async def link_output(

@@ -17,7 +17,7 @@ from replica.metadata.backend import Backend
 from replica.metadata.errors import InvalidValue, RunLost, WrongState, resumed_elsewhere
 from replica.metadata.metrics.names import is_system_metric
 from replica.metadata.model import COMPLETE, RUNNING, Execution, now_ms
-from replica.metadata.storage.keys import trailing_id
+from replica.metadata.storage.keys import EdgeCode, trailing_id
 from replica.metadata.storage.transaction import TransactionBuilder
 
 NO_FENCE: Final = 0
@@ -62,7 +62,9 @@ async def resume_run(
             await extend(txn)
         if before.state == COMPLETE and not reopen:
             raise already_complete(before)
-        contexts = [trailing_id(item.key) for item in await txn.get_prefix(backend.keys.edges_of(identity, b"mc"))]
+        contexts = [
+            trailing_id(item.key) for item in await txn.get_prefix(backend.keys.edges_of(identity, EdgeCode.CONTEXTS))
+        ]
         earlier = await txn.get(key)
         versions[txn.revision] = 1 if earlier is None else earlier.version + 1
         steps = [step] if step is not None else []

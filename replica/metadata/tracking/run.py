@@ -27,6 +27,7 @@ from replica.metadata.properties import (
     validate_name,
     validate_properties,
 )
+from replica.metadata.storage.keys import EdgeCode
 from replica.metadata.tracking.attempts import AttemptStarter
 from replica.metadata.tracking.file_queue import FileQueue
 from replica.metadata.tracking.files import validate_artifact_name
@@ -215,7 +216,9 @@ class Run:
             await recover_attempts(backend, header, self._config.storage_options)
             header = await AttemptStarter(backend, header, await prepare_run(backend, self._heartbeat.grant)).start()
             self._execution = await read_owned_run(backend, header)
-            contexts = await backend.db.read_ids(backend.keys.edges_of(header.id, b"mc"), backend.db.newest_revision)
+            contexts = await backend.db.read_ids(
+                backend.keys.edges_of(header.id, EdgeCode.CONTEXTS), backend.db.newest_revision
+            )
         except BaseException:
             await self._heartbeat.release()
             raise

@@ -30,7 +30,7 @@ from replica.metadata.space.deleter import default_policy, delete_selection
 from replica.metadata.space.planner import Scope
 from replica.metadata.space.reports import REASONS
 from replica.metadata.storage.codec import decode_object, encode
-from replica.metadata.storage.keys import LAYOUT_3
+from replica.metadata.storage.keys import LAYOUT_3, EdgeCode
 from replica.metadata.storage.reads import ReadSet
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.tracking import points
@@ -328,7 +328,7 @@ class Uploader:
 
         async def select(revision: int) -> list[int]:
             self._answered_at = now()
-            outputs = await backend.reader.neighbours(run, b"do", revision, Artifact)
+            outputs = await backend.reader.neighbours(run, EdgeCode.OUTPUTS, revision, Artifact)
             return superseded(
                 (output for output in outputs if bool(output.asset) == record.model), record.keep, record.pattern
             )

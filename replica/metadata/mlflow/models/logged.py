@@ -36,7 +36,7 @@ from replica.metadata.model import LIVE, LOGGED_MODEL_TYPE, Artifact, Context, E
 from replica.metadata.objects.params import PARAMS_MAX, VALUE_BYTES_MAX, decode_param, read_params, write_params
 from replica.metadata.objects.writer import new_object, updated_object
 from replica.metadata.properties import validate_name
-from replica.metadata.storage.keys import trailing_id
+from replica.metadata.storage.keys import EdgeCode, trailing_id
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.tracking.lifecycle import define_built_in
 
@@ -122,7 +122,7 @@ class LoggedModelStore:
     async def _is_deleted(self, model: Artifact, at: int | None) -> bool:
         """Return True if a model or its experiment is deleted."""
         revision = await self._db.revision() if at is None else at
-        (edges,) = await self._db.fetch_prefixes([self._db.keys.edges_of(model.id, b"mc")], revision)
+        (edges,) = await self._db.fetch_prefixes([self._db.keys.edges_of(model.id, EdgeCode.CONTEXTS)], revision)
         experiments = await self._experiments.among([trailing_id(item.key) for item in edges], revision)
         return is_deleted(model) or any(map(is_deleted, experiments.values()))
 
@@ -136,7 +136,7 @@ class LoggedModelStore:
         MLflow 3 keeps those outside the run's directory. Of several with one name, its client takes the newest.
         """
         name, slash, rest = path.partition("/")
-        outputs = await self._backend.reader.neighbours(run, b"do", at, Artifact)
+        outputs = await self._backend.reader.neighbours(run, EdgeCode.OUTPUTS, at, Artifact)
         models = [
             each for each in outputs if (each.type, each.name) == (LOGGED_MODEL_TYPE, name) and not is_deleted(each)
         ]
@@ -155,7 +155,9 @@ class LoggedModelStore:
         tags, params, edges = await asyncio.gather(
             self._backend.tags.tags_at(ids, revision),
             read_params(self._db, ids, revision),
-            self._db.fetch_prefixes([self._db.keys.edges_of(identity, b"mc") for identity in ids], revision),
+            self._db.fetch_prefixes(
+                [self._db.keys.edges_of(identity, EdgeCode.CONTEXTS) for identity in ids], revision
+            ),
         )
         contexts = {each: [trailing_id(item.key) for item in items] for each, items in zip(ids, edges, strict=True)}
         experiments = await self._experiments.among([other for each in contexts.values() for other in each], revision)

@@ -21,7 +21,7 @@ from replica.metadata.mlflow.paging import SortKey, paginate, validate_max_resul
 from replica.metadata.model import LOGGED_MODEL_TYPE, SERIAL_BITS, Artifact
 from replica.metadata.objects.params import read_params
 from replica.metadata.objects.tags import decode_tag
-from replica.metadata.storage.keys import hexadecimal, trailing_id
+from replica.metadata.storage.keys import EdgeCode, hexadecimal, trailing_id
 
 PAGE_MODELS: Final = 50
 
@@ -114,7 +114,7 @@ class LoggedModelSearch:
             return []
         rows: dict[int, _Row] = {}
         for experiment in [each for each in experiments if each is not None and not is_deleted(each)]:
-            members = self._db.keys.edges_of(experiment.id, b"mm")
+            members = self._db.keys.edges_of(experiment.id, EdgeCode.MEMBERS)
             first, last = (members + hexadecimal(each << SERIAL_BITS) for each in (number, number + 1))
             async for page in self._db.scan(first, last, revision, keys_only=True):
                 for each in await self._backend.reader.read_stored([trailing_id(item.key) for item in page], revision):

@@ -24,7 +24,7 @@ from replica.metadata.mlflow.models.stages import StageListing, VersionStage
 from replica.metadata.model import PURGED, REGISTERED_MODEL_TYPE, Artifact, Asset, Context, Execution, Version
 from replica.metadata.objects.tags import decode_tag
 from replica.metadata.storage.file_paths import parse_path
-from replica.metadata.storage.keys import ALIAS
+from replica.metadata.storage.keys import ALIAS, EdgeCode
 
 
 class ModelHead(msgspec.Struct, frozen=True):
@@ -177,7 +177,7 @@ class RegistryReader:
         """Return the source and the run of a version. Those of a native one follow from its URI and its lineage."""
         if (stored := mapping.details_of(version, VersionDetails)) is not None:
             return stored
-        runs = await self._backend.reader.neighbours(version, b"uo", revision, Execution)
+        runs = await self._backend.reader.neighbours(version, EdgeCode.PRODUCERS, revision, Execution)
         return VersionDetails(
             source=self._locations.to_mlflow(version.uri), run_id=run_id_of(runs[0]) if runs else None
         )

@@ -18,6 +18,7 @@ from replica.metadata.model import RUN_TYPE, RUNNING, Context, EdgeKind, Executi
 from replica.metadata.objects.params import batches, write_params
 from replica.metadata.objects.tags import decode_tag
 from replica.metadata.properties import merge_properties
+from replica.metadata.storage.keys import EdgeCode
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.tracking.lifecycle import RUN_PROPERTIES
 from replica.metadata.transfer.mlflow.artifacts import ArtifactCopier
@@ -284,7 +285,7 @@ class RunImporter:
     async def _link_parent(self, row: Row) -> None:
         job = self._job
         child = await job.read(self._keys.external(run_id_here(row["run_uuid"])))
-        if child is None or await self._db.read_ids(self._keys.edges_of(int(child), b"rw"), 0):
+        if child is None or await self._db.read_ids(self._keys.edges_of(int(child), EdgeCode.PARENT_RUN), 0):
             return
 
         async def build(txn: TransactionBuilder) -> None:
