@@ -9,7 +9,7 @@ import msgspec
 
 from bench.simulated.costs import Costs
 from bench.simulated.hardware import Cpu
-from replica.consensus.interface import Answer, Command, Deliver, Install, Reject, RejectRead, Sealed, SnapshotWish
+from replica.consensus.interface import Answer, Command, Deliver, Install, Reject, RejectRequest, Sealed, SnapshotWish
 from replica.kv.objects.session_ids import SessionIdGenerator
 from replica.simulation.environment import frames
 from replica.simulation.server.state import HostState, Reply
@@ -70,7 +70,7 @@ class ReadService:
         """Answer a stale or granted read."""
         self._responses.add(read.client, frames.ReadResults(read.frame.id, read.prepared or self._execute(read)))
 
-    def reject(self, read: PendingRead, refused: RejectRead) -> None:
+    def reject(self, read: PendingRead, refused: RejectRequest) -> None:
         """Forward the rejection of a read to its client."""
         self._responses.add(read.client, frames.ReadRejection(read.frame.id, refused.reason, refused.hint))
 

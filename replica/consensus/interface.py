@@ -477,13 +477,20 @@ class Reject(msgspec.Struct, frozen=True):
     hint: ReplicaId | None = None
 
 
-class RejectRead(msgspec.Struct, frozen=True):
-    """Rejection of a read, or of a `Reconfigure`, by token. A read is always safe to retry."""
+class RejectRequest(msgspec.Struct, frozen=True):
+    """Rejection of a `ReadRequested` or a `Reconfigure`, by token.
+
+    Both go into `Effects.refused_reads`. A read is always safe to retry.
+    """
 
     token: int
     reason: str
     definite: bool = True
     hint: ReplicaId | None = None
+
+
+RejectRead = RejectRequest
+"""The name of `RejectRequest` in earlier releases."""
 
 
 class Sealed(msgspec.Struct, frozen=True):
@@ -516,7 +523,7 @@ class Effects(msgspec.Struct):
     deliveries: list[Deliver] = msgspec.field(default_factory=list)
     reads: list[GrantRead] = msgspec.field(default_factory=list)
     rejections: list[Reject] = msgspec.field(default_factory=list)
-    refused_reads: list[RejectRead] = msgspec.field(default_factory=list)
+    refused_reads: list[RejectRequest] = msgspec.field(default_factory=list)
     sealed: Sealed | None = None
     snapshot_wish: SnapshotWish | None = None
     installs: list[Install] = msgspec.field(default_factory=list)

@@ -64,7 +64,7 @@ from replica.consensus.interface import (
     Reconfigure,
     Registers,
     Reject,
-    RejectRead,
+    RejectRequest,
     ReplicaId,
     Sealed,
     Send,
@@ -97,7 +97,7 @@ class StepResult(msgspec.Struct):
     deliveries: list[Deliver] = msgspec.field(default_factory=list)
     reads: list[GrantRead] = msgspec.field(default_factory=list)
     rejections: list[Reject] = msgspec.field(default_factory=list)
-    refused_reads: list[RejectRead] = msgspec.field(default_factory=list)
+    refused_reads: list[RejectRequest] = msgspec.field(default_factory=list)
     sealed: Sealed | None = None
     snapshot_request: SnapshotWish | None = None
     installs: list[Install] = msgspec.field(default_factory=list)
@@ -409,5 +409,5 @@ class ProtocolDriver:
             if isinstance(event, Proposed):
                 result.rejections.extend(Reject(command, Reason.SEALED, True) for command in event.commands)
             elif isinstance(event, ReadRequested | Reconfigure):
-                result.refused_reads.append(RejectRead(event.token, Reason.SEALED))
+                result.refused_reads.append(RejectRequest(event.token, Reason.SEALED))
         return result

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Final, Generic, Protocol, TypeVar
 
 from replica.consensus.frontiers import covers
-from replica.consensus.interface import Event, Footprint, Frontier, ReadRequested, RejectRead
+from replica.consensus.interface import Event, Footprint, Frontier, ReadRequested, RejectRequest
 
 from .footprints import FootprintSource
 
@@ -47,7 +47,7 @@ class ReadServer(Protocol[R_contra]):
     def answer(self, read: R_contra, /) -> None:
         """Answer a granted read, from its prepared response or the applied state."""
 
-    def reject(self, read: R_contra, refused: RejectRead, /) -> None:
+    def reject(self, read: R_contra, refused: RejectRequest, /) -> None:
         """Report that the protocol rejected a read."""
 
 
@@ -70,7 +70,7 @@ class ReadGrants(Generic[R]):
         self.granted: list[tuple[Frontier, int]] = []
         """Granted tokens that wait for the state to reach their frontier, in request order."""
         self.by_token: dict[int, list[R]] = {}
-        self.callbacks: dict[int, Callable[[RejectRead | None], None]] = {}
+        self.callbacks: dict[int, Callable[[RejectRequest | None], None]] = {}
         self._is_applied = is_applied
         self._footprint_of = footprint_of
         self._next_token = 1
@@ -146,7 +146,7 @@ class ReadGrants(Generic[R]):
                 self.reads.answer(read)
         self.granted = waiting
 
-    def refuse(self, refused: RejectRead) -> None:
+    def refuse(self, refused: RejectRequest) -> None:
         """Report the protocol's rejection of a token."""
         callback = self.callbacks.pop(refused.token, None)
         if callback is not None:
@@ -158,7 +158,7 @@ class ReadGrants(Generic[R]):
         """Reject all outstanding requests, because the protocol instance will not answer them."""
         self.granted = []
         for token in [*self.by_token, *self.callbacks]:
-            self.refuse(RejectRead(token, reason))
+            self.refuse(RejectRequest(token, reason))
         incoming, self.incoming = self.incoming, []
         for read in incoming:  # its mode was chosen for this protocol, and the next one may lack it
-            self.reads.reject(read, RejectRead(0, reason))
+            self.reads.reject(read, RejectRequest(0, reason))

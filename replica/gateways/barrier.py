@@ -23,7 +23,7 @@ import msgspec
 
 from replica.client.errors import Closed, Unavailable
 from replica.client.session.connection import Waiter
-from replica.consensus.interface import RejectRead
+from replica.consensus.interface import RejectRequest
 from replica.kv.history import History
 from replica.kv.operations import Got
 
@@ -128,9 +128,9 @@ class ReadBarrier:
         if self._batches and self._next_round is None:
             self._next_round = self._loop.call_later(RETRY_S, self._begin_round)
 
-    def _end_round(self, round_: int, failure: RejectRead | BaseException | None) -> None:
+    def _end_round(self, round_: int, failure: RejectRequest | BaseException | None) -> None:
         self._in_flight -= 1
-        if isinstance(failure, RejectRead):
+        if isinstance(failure, RejectRequest):
             self._retry()
             return
         reads = self._take(round_)

@@ -15,7 +15,7 @@ from typing import Any, Final, TypeAlias
 
 from replica.client.errors import Compacted, FutureRevision, SynodError, Unavailable
 from replica.client.session.connection import Waiter
-from replica.consensus.interface import ReadRequested, RejectRead
+from replica.consensus.interface import ReadRequested, RejectRequest
 from replica.kv.history import History
 from replica.kv.operations import AuthStatus, Get, GetAuthStatus, Got, ReadOperation
 from replica.node.engine import Engine
@@ -25,7 +25,7 @@ __all__ = ["ReadRounds", "RoundCallback"]
 PROBE_KEY: Final = b"\x00"
 """The key that is read to learn the leader's revision; its value does not matter."""
 
-RoundCallback: TypeAlias = Callable[[RejectRead | BaseException | None], None]
+RoundCallback: TypeAlias = Callable[[RejectRequest | BaseException | None], None]
 """Receives None on success, a rejection that is worth retrying, or the error for the round's reads."""
 
 
@@ -133,9 +133,9 @@ class ReadRounds:
 
 def _after_two(done: RoundCallback) -> RoundCallback:
     """Return a callback that ends a round at its second call, with the first failure."""
-    outcomes: list[RejectRead | BaseException | None] = []
+    outcomes: list[RejectRequest | BaseException | None] = []
 
-    def part_done(outcome: RejectRead | BaseException | None) -> None:
+    def part_done(outcome: RejectRequest | BaseException | None) -> None:
         if outcomes:
             done(outcomes[0] or outcome)
         outcomes.append(outcome)

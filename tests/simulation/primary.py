@@ -95,7 +95,7 @@ class Primary(api.Protocol):
                     # Only the primary decides, so its log contains every decided position.
                     effects.reads.append(api.GrantRead(token, max(self.log, default=0)))
                 case api.ReadRequested(token):
-                    effects.refused_reads.append(api.RejectRead(token, api.Reason.NOT_LEADER, hint=self.primary))
+                    effects.refused_reads.append(api.RejectRequest(token, api.Reason.NOT_LEADER, hint=self.primary))
                 case api.Received(sender, Append(position, commands, committed)):
                     if position and position not in self.log:
                         self.append(position, commands, sender, effects)

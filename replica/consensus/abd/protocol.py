@@ -27,7 +27,7 @@ from replica.consensus.interface import (
     Reason,
     Received,
     Reconfigure,
-    RejectRead,
+    RejectRequest,
     ReplicaId,
     Status,
     TimerFired,
@@ -165,7 +165,7 @@ class Abd(Protocol):
                 case Reconfigure():
                     self._handover.on_reconfigure(event)
                 case ReadRequested(token):
-                    effects.refused_reads.append(RejectRead(token, Reason.UNSUPPORTED))
+                    effects.refused_reads.append(RejectRequest(token, Reason.UNSUPPORTED))
                 case _:
                     pass
         return self._finish(effects)

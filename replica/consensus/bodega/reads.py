@@ -6,7 +6,7 @@ from collections import deque
 from typing import NamedTuple
 
 from replica.consensus.ballots import Ballot
-from replica.consensus.interface import GrantRead, Reason, RejectRead
+from replica.consensus.interface import GrantRead, Reason, RejectRequest
 from replica.consensus.multipaxos.log import Log
 from replica.consensus.multipaxos.state import PaxosState
 
@@ -45,7 +45,7 @@ class LocalReads:
         if index <= self._log.delivered:
             state.effects.reads.append(grant)
         elif len(self.waiting) >= self._options.reads_max:
-            state.effects.refused_reads.append(RejectRead(token, Reason.OVERLOADED, hint=state.leader))
+            state.effects.refused_reads.append(RejectRequest(token, Reason.OVERLOADED, hint=state.leader))
         else:
             self.waiting.append(WaitingRead(grant, index, state.promised, state.now + self._timeout_s))
 
@@ -61,7 +61,7 @@ class LocalReads:
         """Grant the reads whose index is delivered, or reject all if the epoch has ended."""
         effects, waiting = self._state.effects, self.waiting
         if self._log.sealed is not None:
-            effects.refused_reads += [RejectRead(read.grant.token, Reason.SEALED) for read in waiting]
+            effects.refused_reads += [RejectRequest(read.grant.token, Reason.SEALED) for read in waiting]
             waiting.clear()
         while waiting and waiting[0].slot <= self._log.delivered:
             effects.reads.append(waiting.popleft().grant)

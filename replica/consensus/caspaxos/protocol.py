@@ -22,7 +22,7 @@ from replica.consensus.interface import (
     Received,
     Reconfigure,
     Reject,
-    RejectRead,
+    RejectRequest,
     ReplicaId,
     Send,
     Status,
@@ -98,7 +98,7 @@ class CasPaxos(Protocol):
                 case Admitted():
                     state.voting = True
                 case ReadRequested(token) | Reconfigure(token):
-                    state.effects.refused_reads.append(RejectRead(token, Reason.UNSUPPORTED))
+                    state.effects.refused_reads.append(RejectRequest(token, Reason.UNSUPPORTED))
                 case _:
                     pass
         self._send_requests()

@@ -28,7 +28,7 @@ from replica.consensus.interface import (
     Received,
     Reconfigure,
     Reject,
-    RejectRead,
+    RejectRequest,
     ReplicaId,
     Send,
     SnapshotInstalled,
@@ -207,7 +207,7 @@ class Chain(Protocol):
                 case ReadRequested(token) if state.voting:
                     self._reads.on_read(token)
                 case ReadRequested(token) | Reconfigure(token):
-                    state.effects.refused_reads.append(RejectRead(token, Reason.UNSUPPORTED))
+                    state.effects.refused_reads.append(RejectRequest(token, Reason.UNSUPPORTED))
                 case SnapshotTaken(frontier):
                     assert isinstance(frontier, int)
                     self._log.truncate(frontier)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from replica.consensus.interface import GrantRead, Reason, RejectRead, ReplicaId
+from replica.consensus.interface import GrantRead, Reason, RejectRequest, ReplicaId
 from replica.consensus.step import StepState
 
 from .messages import CommitQuery, CommitReply, View
@@ -25,7 +25,7 @@ class Reads:
     def on_read(self, token: int) -> None:
         """Enqueue a read, or reject it if too many are waiting."""
         if len(self._arrived) + len(self._asked) >= self._reads_max:
-            self._state.effects.refused_reads.append(RejectRead(token, Reason.OVERLOADED))
+            self._state.effects.refused_reads.append(RejectRequest(token, Reason.OVERLOADED))
         else:
             self._arrived.append(token)
 

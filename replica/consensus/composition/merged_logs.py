@@ -269,7 +269,7 @@ class MergedLogs(api.Protocol):
                 self._sealer.on_reconfigure(event)
                 self._propose_seal()
             case api.ReadRequested(token):
-                self._state.effects.refused_reads.append(api.RejectRead(token, Reason.UNSUPPORTED))
+                self._state.effects.refused_reads.append(api.RejectRequest(token, Reason.UNSUPPORTED))
             case _:
                 pass
 

@@ -23,7 +23,7 @@ from replica.consensus.interface import (
     ConfigurationError,
     Reason,
     Reconfigure,
-    RejectRead,
+    RejectRequest,
     Sealed,
 )
 from replica.consensus.options import LogOptions
@@ -82,7 +82,7 @@ class EpochSealer:
         """Accept or reject a reconfiguration request."""
         reason = self._rejection_reason(event.configuration)
         if reason:
-            self._state.effects.refused_reads.append(RejectRead(event.token, reason))
+            self._state.effects.refused_reads.append(RejectRequest(event.token, reason))
             return
         self._token, self._command = event.token, seal_command(event.configuration)
         self._again_at = self._state.now
@@ -108,7 +108,7 @@ class EpochSealer:
             return None
         self._again_at = now + self._options.retransmit_s
         if now >= self._until:
-            self._state.effects.refused_reads.append(RejectRead(self._token, Reason.LOST, False))
+            self._state.effects.refused_reads.append(RejectRequest(self._token, Reason.LOST, False))
             self._command = None
         return self._command
 

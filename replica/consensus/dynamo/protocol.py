@@ -37,7 +37,7 @@ from replica.consensus.interface import (
     Reason,
     Received,
     Reconfigure,
-    RejectRead,
+    RejectRequest,
     ReplicaId,
     Status,
     TimerFired,
@@ -128,7 +128,7 @@ class Dynamo(Protocol):
                 case Reconfigure():
                     self._handover.on_reconfigure(event)
                 case ReadRequested(token):
-                    state.effects.refused_reads.append(RejectRead(token, Reason.UNSUPPORTED))
+                    state.effects.refused_reads.append(RejectRequest(token, Reason.UNSUPPORTED))
                 case _:
                     pass
         return self._finish()

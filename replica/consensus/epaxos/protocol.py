@@ -23,7 +23,7 @@ from replica.consensus.interface import (
     Received,
     Reconfigure,
     Reject,
-    RejectRead,
+    RejectRequest,
     ReplicaId,
     SnapshotInstalled,
     SnapshotTaken,
@@ -177,7 +177,7 @@ class EPaxos(Protocol):
         elif isinstance(event, Reconfigure):
             self._epoch_end.on_reconfigure(event)
         elif isinstance(event, ReadRequested):
-            state.effects.refused_reads.append(RejectRead(event.token, Reason.UNSUPPORTED))
+            state.effects.refused_reads.append(RejectRequest(event.token, Reason.UNSUPPORTED))
         elif not isinstance(event, Yield):  # there is no leadership to give up
             raise TypeError(f"{type(event).__name__} is not an event")
 

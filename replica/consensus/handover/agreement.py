@@ -11,7 +11,7 @@ from replica.consensus.interface import (
     Message,
     Reason,
     Reconfigure,
-    RejectRead,
+    RejectRequest,
     ReplicaId,
 )
 from replica.consensus.quorums import Majority
@@ -68,7 +68,7 @@ class ConfigurationAgreement:
         """Propose the requested configuration, or reject the request."""
         reason = self._rejection_reason(event.configuration)
         if reason:
-            self._state.effects.refused_reads.append(RejectRead(event.token, reason))
+            self._state.effects.refused_reads.append(RejectRequest(event.token, reason))
             return
         self._deadline = self._state.now + REQUEST_INTERVALS_MAX * self._pause_s
         self._decree.propose(lambda _: encode_configuration(event.configuration))

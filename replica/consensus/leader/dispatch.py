@@ -12,7 +12,7 @@ from collections.abc import Collection, Sequence
 from typing import Any
 
 from replica.consensus import interface as api
-from replica.consensus.interface import Reason, Reject, RejectRead, ReplicaId, Ticket
+from replica.consensus.interface import Reason, Reject, RejectRequest, ReplicaId, Ticket
 from replica.consensus.slots.delivery import DELIVER_TIMER, DeliveredLog
 from replica.consensus.step import StepState
 
@@ -143,7 +143,7 @@ class LeaderBasedProtocol(api.Protocol):
         elif self._follower_reads.enabled and self._leader != self._state.replica and not event.by_lease:
             self._follower_reads.on_read(event.token, self._leader)
         else:
-            self._state.effects.refused_reads.append(RejectRead(event.token, Reason.NOT_LEADER, hint=self._hint))
+            self._state.effects.refused_reads.append(RejectRequest(event.token, Reason.NOT_LEADER, hint=self._hint))
 
     def _notify_readers(self) -> None:
         """Announce decisions at once to the followers that serve reads, unless the leader is busy with more."""
@@ -202,11 +202,11 @@ class LeaderBasedProtocol(api.Protocol):
     def _on_reconfigure(self, event: api.Reconfigure) -> None:
         reject = self._state.effects.refused_reads.append
         if event.configuration.epoch != self._state.epoch + 1:
-            reject(RejectRead(event.token, Reason.UNSUPPORTED))
+            reject(RejectRequest(event.token, Reason.UNSUPPORTED))
         elif not self.accepting or not self._replication.active:
-            reject(RejectRead(event.token, Reason.NOT_LEADER, hint=self._hint))
+            reject(RejectRequest(event.token, Reason.NOT_LEADER, hint=self._hint))
         elif self._replication.sealing:
-            reject(RejectRead(event.token, Reason.SEALED, hint=self._hint))
+            reject(RejectRequest(event.token, Reason.SEALED, hint=self._hint))
         else:
             self._replication.pipeline.seal_request = event
 
@@ -215,7 +215,7 @@ class LeaderBasedProtocol(api.Protocol):
         if isinstance(event, api.Proposed):
             effects.rejections.extend(Reject(command, Reason.SEALED, True) for command in event.commands)
         elif isinstance(event, api.ReadRequested | api.Reconfigure):
-            effects.refused_reads.append(RejectRead(event.token, Reason.SEALED))
+            effects.refused_reads.append(RejectRequest(event.token, Reason.SEALED))
         elif isinstance(event, api.Persisted):
             self._state.durable = event.ticket
 

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 import msgspec
 
-from replica.consensus.interface import FOLLOWER_READS_LEVEL, GrantRead, Reason, RejectRead, ReplicaId
+from replica.consensus.interface import FOLLOWER_READS_LEVEL, GrantRead, Reason, RejectRequest, ReplicaId
 from replica.consensus.options import LogOptions
 from replica.consensus.slots.delivery import DeliveredLog
 from replica.consensus.step import StepState
@@ -70,7 +70,7 @@ class FollowerReads:
     def on_read(self, token: int, leader: ReplicaId | None) -> None:
         """Enqueue a read, or reject it if too many are waiting."""
         if self.waiting >= self._options.reads_max:
-            self._state.effects.refused_reads.append(RejectRead(token, Reason.OVERLOADED, hint=leader))
+            self._state.effects.refused_reads.append(RejectRequest(token, Reason.OVERLOADED, hint=leader))
         else:
             self._arrived.append(token)
             self.waiting += 1
@@ -137,7 +137,7 @@ class FollowerReads:
 
     def _reject(self, tokens: list[int], reason: str, hint: ReplicaId | None) -> None:
         self.waiting -= len(tokens)
-        self._state.effects.refused_reads += [RejectRead(token, reason, hint=hint) for token in tokens]
+        self._state.effects.refused_reads += [RejectRequest(token, reason, hint=hint) for token in tokens]
 
     def _tokens(self) -> list[int]:
         return [token for batch in (*self._indexed, *self._unanswered) for token in batch.tokens] + self._arrived

@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from replica.consensus.interface import Command, Message, Reason, Reconfigure, RejectRead, ReplicaId, Send
+from replica.consensus.interface import Command, Message, Reason, Reconfigure, RejectRequest, ReplicaId, Send
 from replica.consensus.options import LogOptions
 from replica.consensus.slots.delivery import DeliveredLog
 from replica.consensus.slots.values import encode_batch, encode_seal
@@ -67,7 +67,7 @@ class Pipeline:
         self.queue.refuse(Reason.NOT_LEADER, hint)
         if self.seal_request is not None:
             reason = Reason.LOST if seal_proposed else Reason.NOT_LEADER
-            rejection = RejectRead(self.seal_request.token, reason, not seal_proposed, hint)
+            rejection = RejectRequest(self.seal_request.token, reason, not seal_proposed, hint)
             self._state.effects.refused_reads.append(rejection)
         self.seal_request = None
         self.in_flight.clear()

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections import deque
 from math import inf
 
-from replica.consensus.interface import GrantRead, Message, Reason, RejectRead, ReplicaId, Send
+from replica.consensus.interface import GrantRead, Message, Reason, RejectRequest, ReplicaId, Send
 from replica.consensus.options import LogOptions
 from replica.consensus.step import StepState
 
@@ -51,7 +51,7 @@ class ReadIndexQueue:
     def on_read(self, token: int) -> None:
         """Enqueue a read, or reject it if too many are waiting."""
         if self.waiting >= self._options.reads_max:
-            self._state.effects.refused_reads.append(RejectRead(token, Reason.OVERLOADED, hint=self._state.replica))
+            self._state.effects.refused_reads.append(RejectRequest(token, Reason.OVERLOADED, hint=self._state.replica))
         else:
             self._arrived.append(token)
             self.waiting += 1
@@ -126,7 +126,7 @@ class ReadIndexQueue:
 
     def refuse(self, reason: str, hint: ReplicaId | None) -> None:
         """Reject all waiting reads, because the leadership or the epoch has ended."""
-        self._state.effects.refused_reads.extend(RejectRead(token, reason, hint=hint) for token in self._tokens())
+        self._state.effects.refused_reads.extend(RejectRequest(token, reason, hint=hint) for token in self._tokens())
         self.requests.clear()
         self._indexed.clear()
         self._arrived = []

@@ -200,7 +200,7 @@ class PartitionedLogs(api.Protocol):
                 self._sealer.on_reconfigure(event)
                 self._propose_seal()
             case api.ReadRequested(token):
-                state.effects.refused_reads.append(api.RejectRead(token, Reason.UNSUPPORTED))
+                state.effects.refused_reads.append(api.RejectRequest(token, Reason.UNSUPPORTED))
             case _:
                 pass  # a message for an unknown log, or a frontier of the wrong kind
 

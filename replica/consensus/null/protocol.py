@@ -171,7 +171,7 @@ class Null(api.Protocol):
                     self._queued_bytes -= len(command.payload)
             self._deliver(slot, record, effects)
         if self._sealed is not None:
-            effects.refused_reads.extend(api.RejectRead(token, Reason.SEALED) for token in self._reads)
+            effects.refused_reads.extend(api.RejectRequest(token, Reason.SEALED) for token in self._reads)
         elif self._replayed:
             effects.reads.extend(api.GrantRead(token, self._delivered) for token in self._reads)
         else:
@@ -206,20 +206,20 @@ class Null(api.Protocol):
 
     def _on_read(self, event: api.ReadRequested, effects: Effects) -> None:
         if not self._state.voting:
-            effects.refused_reads.append(api.RejectRead(event.token, Reason.NOT_LEADER))
+            effects.refused_reads.append(api.RejectRequest(event.token, Reason.NOT_LEADER))
         elif len(self._reads) >= self._options.queue_max:
-            effects.refused_reads.append(api.RejectRead(event.token, Reason.OVERLOADED, hint=self._context.replica))
+            effects.refused_reads.append(api.RejectRequest(event.token, Reason.OVERLOADED, hint=self._context.replica))
         else:
             self._reads.append(event.token)
 
     def _on_reconfigure(self, event: api.Reconfigure, effects: Effects) -> None:
         refuse = effects.refused_reads.append
         if event.configuration.epoch != self._context.configuration.epoch + 1:
-            refuse(api.RejectRead(event.token, Reason.UNSUPPORTED))
+            refuse(api.RejectRequest(event.token, Reason.UNSUPPORTED))
         elif not self._state.voting:
-            refuse(api.RejectRead(event.token, Reason.NOT_LEADER))
+            refuse(api.RejectRequest(event.token, Reason.NOT_LEADER))
         elif self._sealing:
-            refuse(api.RejectRead(event.token, Reason.SEALED))
+            refuse(api.RejectRequest(event.token, Reason.SEALED))
         else:
             self._sealing = True
             self._write(Seal(event.configuration))

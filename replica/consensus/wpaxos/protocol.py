@@ -23,7 +23,7 @@ from replica.consensus.interface import (
     Reason,
     Received,
     Reconfigure,
-    RejectRead,
+    RejectRequest,
     ReplicaId,
     SnapshotInstalled,
     SnapshotTaken,
@@ -263,7 +263,7 @@ class WPaxos(Protocol):
         elif isinstance(event, Reconfigure):
             self._handover.on_reconfigure(event)
         elif isinstance(event, ReadRequested):
-            state.effects.refused_reads.append(RejectRead(event.token, Reason.UNSUPPORTED))
+            state.effects.refused_reads.append(RejectRequest(event.token, Reason.UNSUPPORTED))
         elif not isinstance(event, Yield | SnapshotUnavailable):  # no global leader, and no snapshot requests
             raise TypeError(f"{type(event).__name__} is not an event")
 

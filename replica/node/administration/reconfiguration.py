@@ -11,7 +11,7 @@ from replica.consensus.interface import (
     ProtocolSpec,
     Reason,
     Reconfigure,
-    RejectRead,
+    RejectRequest,
     leader_region_of,
 )
 from replica.consensus.membership import UnsafeChangeError
@@ -90,7 +90,7 @@ class Reconfigurer:
             return (has_leader and not engine.is_leader()) or self._has_epoch_ended(configuration)
 
         if superseded():
-            raise _rejection_error(engine, RejectRead(0, Reason.NOT_LEADER))
+            raise _rejection_error(engine, RejectRequest(0, Reason.NOT_LEADER))
         caught_up = asyncio.ensure_future(wait_until_caught_up(engine.learners, request.add))
         tasks: list[asyncio.Future[Any]] = [caught_up, asyncio.ensure_future(engine.loop.until(superseded))]
         try:
@@ -110,7 +110,7 @@ class Reconfigurer:
             raise _not_changed(problem)
         if self._has_epoch_ended(configuration):
             raise RpcError(Status.ABORTED, _SUPERSEDED)
-        raise _rejection_error(engine, RejectRead(0, Reason.NOT_LEADER))
+        raise _rejection_error(engine, RejectRequest(0, Reason.NOT_LEADER))
 
     def _has_epoch_ended(self, configuration: Configuration) -> bool:
         """Return True if the epoch of ``configuration`` is sealed or over."""
@@ -122,9 +122,9 @@ class Reconfigurer:
         Raises `RpcError`, with the status ``rejected`` if the protocol definitely rejects the proposal.
         """
         engine = self._engine
-        refusals: list[RejectRead] = []
+        refusals: list[RejectRequest] = []
 
-        def answered(answer: RejectRead | None) -> None:
+        def answered(answer: RejectRequest | None) -> None:
             # Between the seal and the next epoch every request is rejected, even this one if it succeeded.
             if answer is not None and answer.reason != Reason.SEALED:
                 refusals.append(answer)
@@ -168,7 +168,7 @@ def leader_hint(engine: Engine, replica: int | None = None) -> str:
     return f"; ask the leader, replica {leader} at {address}" if leader else ""
 
 
-def _rejection_error(engine: Engine, refused: RejectRead, status: Status = Status.FAILED_PRECONDITION) -> RpcError:
+def _rejection_error(engine: Engine, refused: RejectRequest, status: Status = Status.FAILED_PRECONDITION) -> RpcError:
     hint = leader_hint(engine, refused.hint)
     if not refused.definite:
         return RpcError(

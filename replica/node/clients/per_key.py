@@ -19,7 +19,7 @@ from itertools import groupby, repeat
 from operator import attrgetter
 from typing import Any, Final
 
-from replica.consensus.interface import Command, Footprint, Reject, RejectRead
+from replica.consensus.interface import Command, Footprint, Reject, RejectRequest
 from replica.kv import batches
 from replica.kv import operations as kv
 from replica.kv.objects import SupportedOperations, split_batch
@@ -207,7 +207,7 @@ class _SplitRead:
             return
         if isinstance(outcome, Reject):
             self._missing = 0
-            self._reads.reject(self._pending, RejectRead(0, outcome.reason, True, outcome.hint))
+            self._reads.reject(self._pending, RejectRequest(0, outcome.reason, True, outcome.hint))
             return
         self._results[number] = outcome
         self._missing -= 1

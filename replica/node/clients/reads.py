@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final
 
-from replica.consensus.interface import Reason, Reject, RejectRead
+from replica.consensus.interface import Reason, Reject, RejectRequest
 from replica.kv import batches
 from replica.kv.auth.rights import stays_within
 from replica.kv.features import ALL_REQUESTS_LEVEL
@@ -158,7 +158,7 @@ class Reads:
         if stream.follower_reads and not self._local.available:
             self.refuse_pending(pending, wire.Code.UNAVAILABLE, "this replica cannot serve reads now: use another")
         elif self._belongs_at_leader(pending):
-            self.reject(pending, RejectRead(0, Reason.NOT_LEADER))
+            self.reject(pending, RejectRequest(0, Reason.NOT_LEADER))
         else:
             if revision is not None and self._local.available:
                 self._local.wait(pending, revision)
@@ -215,7 +215,7 @@ class Reads:
 
         def done(outcome: bytes | Reject) -> None:
             if isinstance(outcome, Reject):
-                self.reject(pending, RejectRead(0, outcome.reason, True, outcome.hint))
+                self.reject(pending, RejectRequest(0, outcome.reason, True, outcome.hint))
             else:
                 self.answer_with(pending, outcome)
 
@@ -334,7 +334,7 @@ class Reads:
             self._waiting_bytes -= len(operations)
             self.waiting -= 1
 
-    def reject(self, pending: PendingRead, refused: RejectRead) -> None:
+    def reject(self, pending: PendingRead, refused: RejectRequest) -> None:
         """Report that the protocol rejected a read."""
         if self._release(pending):
             rejection = make_rejection(self._backend, refused.reason, True, refused.hint)

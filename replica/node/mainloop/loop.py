@@ -9,7 +9,7 @@ from functools import partial
 from time import perf_counter
 from typing import Any, Final
 
-from replica.consensus.interface import Command, Event, Footprint, Reason, Reject, RejectRead, Write
+from replica.consensus.interface import Command, Event, Footprint, Reason, Reject, RejectRequest, Write
 from replica.driver.actions import Action
 from replica.driver.manifest import SnapshotManifest
 from replica.driver.protocol_driver import ProtocolDriver
@@ -174,7 +174,7 @@ class MainLoop:
         self.inbox.control.append(event)
         self.wake()
 
-    def request(self, make: Callable[[int], Event], answered: Callable[[RejectRead | None], None]) -> int:
+    def request(self, make: Callable[[int], Event], answered: Callable[[RejectRequest | None], None]) -> int:
         """Queue the event that ``make`` builds for a new token, such as a reconfiguration, and return the token.
 
         ``answered`` receives None if the request is granted, and otherwise the rejection.
@@ -408,7 +408,7 @@ class MainLoop:
             self.applier.reject(Reject(command, Reason.OVERLOADED, True))
         reads, grants.incoming = grants.incoming, []
         for read in reads:
-            grants.reads.reject(read, RejectRead(0, Reason.OVERLOADED))
+            grants.reads.reject(read, RejectRequest(0, Reason.OVERLOADED))
         self.sessions.flush()
 
     def unsuspend(self) -> None:

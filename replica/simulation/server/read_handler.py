@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from replica.consensus.interface import Reason, RejectRead
+from replica.consensus.interface import Reason, RejectRequest
 from replica.driver.jobs import Job, JobInterrupted, JobQueue
 from replica.simulation.environment import frames
 from replica.simulation.environment.network import Endpoint
@@ -65,7 +65,7 @@ class ReadHandler(Component):
         if not job.errors:
             self._send(read, job.result)
         elif isinstance(job.errors[0], JobInterrupted):
-            self.reject(read, RejectRead(0, Reason.OVERLOADED))
+            self.reject(read, RejectRequest(0, Reason.OVERLOADED))
         else:
             raise job.errors[0]
 
@@ -73,6 +73,6 @@ class ReadHandler(Component):
         self.host.boundary("before an answer")
         self.process.send(read.client, frames.ReadResults(read.frame.id, results))
 
-    def reject(self, read: PendingRead, refused: RejectRead) -> None:
+    def reject(self, read: PendingRead, refused: RejectRequest) -> None:
         """Forward the rejection of a read to its client."""
         self.process.send(read.client, frames.ReadRejection(read.frame.id, refused.reason, refused.hint))

@@ -31,7 +31,7 @@ from replica.consensus.interface import (
     Reconfigure,
     Record,
     Reject,
-    RejectRead,
+    RejectRequest,
     Send,
     SnapshotUnavailable,
     SnapshotWish,
@@ -136,7 +136,7 @@ class Replica:
         """If True the disk syncs after each step; otherwise only on `sync`."""
         self.granted: dict[int, int] = {}
         self.rejections: list[Reject] = []
-        self.refused_reads: list[RejectRead] = []
+        self.refused_reads: list[RejectRequest] = []
         self.snapshot_requests: list[SnapshotWish] = []
         self.objects: Objects | None = None
         """The state by object, for protocols that ask for it."""

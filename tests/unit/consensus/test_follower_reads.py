@@ -3,7 +3,7 @@
 import pytest
 
 from replica.consensus import multipaxos, pigpaxos, raft
-from replica.consensus.interface import PeerReset, ReadRequested, Reason, Received, RejectRead
+from replica.consensus.interface import PeerReset, ReadRequested, Reason, Received, RejectRequest
 from replica.consensus.leader.planted import FOLLOWER_READ_BUGS, SCRIPTED_BUGS
 from replica.consensus.planting import with_bugs
 
@@ -174,7 +174,7 @@ def test_nothing_is_sent_below_the_feature_level_or_for_a_lease_read(spec):
     story[3].read(7)
     story.feature_level = 3
     story[3].step(ReadRequested(8, by_lease=True))
-    assert story[3].refused_reads == [RejectRead(token, Reason.NOT_LEADER, hint=1) for token in (7, 8)]
+    assert story[3].refused_reads == [RejectRequest(token, Reason.NOT_LEADER, hint=1) for token in (7, 8)]
     story[3].read(9)
     assert in_flight(story) == [REQUEST]
 
@@ -204,7 +204,7 @@ def test_a_stuck_read_is_redirected_to_the_leader(spec, lost):
     lose(story, *lost)
     story[3].read(7)
     story.wait(2.3)
-    assert story[3].refused_reads == [RejectRead(7, Reason.NOT_LEADER, hint=1)]
+    assert story[3].refused_reads == [RejectRequest(7, Reason.NOT_LEADER, hint=1)]
 
 
 def test_a_new_leader_is_asked_at_once(spec):
@@ -238,7 +238,7 @@ def test_a_seal_rejects_waiting_reads(spec):
     story[3].read(7)
     story[1].reconfigure(1, successor_of(story.configuration, 1, 2))
     story.deliver_all()
-    assert story[3].refused_reads == [RejectRead(7, Reason.SEALED)]
+    assert story[3].refused_reads == [RejectRequest(7, Reason.SEALED)]
 
 
 def test_both_sides_bound_what_waits(spec):
@@ -247,7 +247,7 @@ def test_both_sides_bound_what_waits(spec):
     for token in range(3):
         story[2].read(token)
         story[3].read(token)
-    assert story[3].refused_reads == [RejectRead(2, Reason.OVERLOADED, hint=1)]
+    assert story[3].refused_reads == [RejectRequest(2, Reason.OVERLOADED, hint=1)]
     story.deliver_all()
     assert story[1].inner._read_requests.waiting == 2
     lose(story)

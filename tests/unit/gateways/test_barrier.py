@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from replica.client.errors import Closed, Compacted, FutureRevision, Unavailable
-from replica.consensus.interface import Reason, RejectRead
+from replica.consensus.interface import Reason, RejectRequest
 from replica.gateways import barrier
 from replica.gateways.read_rounds import ReadRounds
 from replica.kv.operations import AuthStatus, Got
@@ -189,7 +189,7 @@ async def test_rounds_overlap_on_a_long_link_up_to_a_bound_and_release_only_earl
 async def test_a_rejected_round_is_repeated():
     replica = FakeReplica(follower_reads=True)
     read = replica.read(alone=True)
-    replica.requests[0](RejectRead(1, Reason.NOT_LEADER))
+    replica.requests[0](RejectRequest(1, Reason.NOT_LEADER))
     await iterations()
     assert not read.done()
     replica.requests[1](None)

@@ -32,7 +32,7 @@ from replica.consensus.interface import (
     Received,
     Record,
     Reject,
-    RejectRead,
+    RejectRequest,
     Sealed,
     Send,
     Status,
@@ -500,7 +500,7 @@ async def test_a_protocol_rejection_reaches_the_submitter():
 
     fixture.protocol.on[Proposed] = refuse
     fixture.protocol.on[ReadRequested] = lambda event, effects: effects.refused_reads.append(
-        RejectRead(event.token, Reason.NOT_LEADER, hint=2)
+        RejectRequest(event.token, Reason.NOT_LEADER, hint=2)
     )
     operations = batches.encode_operations([kv.Put(b"key", b"value")])
     frame = wire.ClientFrame(
