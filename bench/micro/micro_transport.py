@@ -83,13 +83,13 @@ class Host:
             self.linked.add(event.peer)
             self.up.set()
 
-    async def greeted(self, _handshake: PeerHandshake, /) -> Verdict:
+    async def check_handshake(self, _handshake: PeerHandshake, /) -> Verdict:
         return Accept()
 
     async def open_snapshot(self, _query: SnapshotQuery, /) -> SnapshotSource:
         raise SnapshotUnserved("snapshots are not supported")
 
-    async def open_lesson(self, _query: SnapshotQuery, /) -> CatchUpSource:
+    async def open_catch_up(self, _query: SnapshotQuery, /) -> CatchUpSource:
         raise SnapshotUnserved("state transfer is not supported")
 
     async def asked(self, _peer: int, _disk: str, _question: bytes, /) -> bytes:

@@ -7,7 +7,7 @@ must return quickly without blocking.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Any, Final, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
 import msgspec
 
@@ -288,7 +288,7 @@ class TransportHost(Protocol):
     def notified(self, event: LinkEvent, /) -> None:
         """Handle a link event."""
 
-    async def greeted(self, handshake: PeerHandshake, /) -> Verdict:
+    async def check_handshake(self, handshake: PeerHandshake, /) -> Verdict:
         """Accept or refuse a peer's handshake, by its membership and its recorded disk.
 
         It may wait, for example until the disk's id is durable; the peer gives up after ``HANDSHAKE_TIMEOUT_S``. An
@@ -298,11 +298,31 @@ class TransportHost(Protocol):
     async def open_snapshot(self, query: SnapshotQuery, /) -> SnapshotSource:
         """Authorize a peer's request and return a snapshot, or raise `SnapshotUnserved`."""
 
-    async def open_lesson(self, query: SnapshotQuery, /) -> CatchUpSource:
+    async def open_catch_up(self, query: SnapshotQuery, /) -> CatchUpSource:
         """Start the catch-up of a learner that is to become a member, or raise `SnapshotUnserved`."""
 
     async def asked(self, peer: ReplicaId, disk: str, question: bytes, /) -> bytes:
         """Authorize and answer a peer's request outside the protocol, or raise `Unanswered`."""
+
+    if not TYPE_CHECKING:  # names of earlier releases, which a host need not have
+
+        async def greeted(self, handshake: PeerHandshake, /) -> Verdict:
+            """Call `check_handshake`."""
+            return await self.check_handshake(handshake)
+
+        async def open_lesson(self, query: SnapshotQuery, /) -> CatchUpSource:
+            """Call `open_catch_up`."""
+            return await self.open_catch_up(query)
+
+
+def handshake_callback(host: TransportHost) -> Callable[[PeerHandshake], Awaitable[Verdict]]:
+    """Return the host's `check_handshake`, which may have the name of earlier releases."""
+    return getattr(host, "greeted", None) or host.check_handshake
+
+
+def catch_up_callback(host: TransportHost) -> Callable[[SnapshotQuery], Awaitable[CatchUpSource]]:
+    """Return the host's `open_catch_up`, which may have the name of earlier releases."""
+    return getattr(host, "open_lesson", None) or host.open_catch_up
 
 
 CONNECTION_FIRST: Final = 1

@@ -49,6 +49,7 @@ from .host import (
     PeerEnteredEpoch,
     PeerHandshake,
     TransportHost,
+    handshake_callback,
     outdated_reason,
 )
 from .links import report_failure
@@ -263,7 +264,7 @@ class Inbound:
         if refusal is not None:
             return refusal
         # Only the host knows the disk's history, so it decides whether a different start is a later one.
-        verdict = await self._host.greeted(handshake)
+        verdict = await handshake_callback(self._host)(handshake)
         while self._fault_towards(handshake.replica).blocked:
             # The return path is blocked, so no connection is established, as on a real network.
             await self._unblocked.wait()

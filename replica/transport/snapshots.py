@@ -43,6 +43,7 @@ from .host import (
     SnapshotSource,
     SnapshotUnserved,
     TransportHost,
+    catch_up_callback,
 )
 from .security import certified, certified_as
 
@@ -126,7 +127,7 @@ class SnapshotServer:
         query = await self._query(first.request, context)
         self._streams += 1
         try:
-            source = await self._host.open_lesson(query)
+            source = await catch_up_callback(self._host)(query)
         except BaseException as error:
             self._streams -= 1
             if isinstance(error, SnapshotUnserved):

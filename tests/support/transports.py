@@ -75,7 +75,7 @@ class RecordingHost:
         self.events.append(event)
         self._changed.set()
 
-    async def greeted(self, handshake: PeerHandshake, /) -> Verdict:
+    async def check_handshake(self, handshake: PeerHandshake, /) -> Verdict:
         self.handshakes.append(handshake)
         self._changed.set()
         return self.verdict(handshake)
@@ -86,7 +86,7 @@ class RecordingHost:
             raise SnapshotUnserved("there is none")
         return self.source(query)
 
-    async def open_lesson(self, query: SnapshotQuery, /) -> CatchUpSource:
+    async def open_catch_up(self, query: SnapshotQuery, /) -> CatchUpSource:
         if self.catch_up is None:
             raise SnapshotUnserved("catch-up is not served")
         return self.catch_up(query)

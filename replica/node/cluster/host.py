@@ -148,7 +148,7 @@ class PeerHost:
                 engine.features.raise_to(refusal.feature_level)
             engine.log.debug("refused by peer", peer=peer, code=code.name, problem=refusal.message)
 
-    async def greeted(self, handshake: PeerHandshake, /) -> Verdict:
+    async def check_handshake(self, handshake: PeerHandshake, /) -> Verdict:
         """Accept or reject a peer's handshake."""
         if not self._engine.started:
             return Refuse(RefusalCode.UNSPECIFIED, "this replica is not a member itself yet")
@@ -206,7 +206,7 @@ class PeerHost:
         """Serve a snapshot to a member."""
         return await self._server.open_snapshot(query)
 
-    async def open_lesson(self, query: SnapshotQuery, /) -> CatchUpSource:
+    async def open_catch_up(self, query: SnapshotQuery, /) -> CatchUpSource:
         """Start the catch-up of a learner."""
         return await self._server.open_catch_up(query)
 

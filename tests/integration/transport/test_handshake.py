@@ -141,7 +141,7 @@ async def test_no_reply_is_sent_before_the_host_decides():
         await decided.wait()
         return Accept()
 
-    one.host.greeted = undecided  # type: ignore[method-assign]
+    one.host.check_handshake = undecided  # type: ignore[method-assign]
     async with running(one, connected=False), raw_stream(one) as stream:
         answer = asyncio.create_task(stream.handshake())
         await eventually(lambda: one.host.handshakes)
@@ -315,7 +315,7 @@ async def test_an_unanswered_handshake_times_out_and_is_retried(monkeypatch):
         await silent.wait()
         return Accept()
 
-    two.host.greeted = undecided  # type: ignore[method-assign]
+    two.host.check_handshake = undecided  # type: ignore[method-assign]
     async with running(one, two, connected=False):
         one.transport.set_peers({2: two.address})
         await eventually(lambda: len(two.host.handshakes) >= 2)
