@@ -62,7 +62,7 @@ test-peers: peers ## the tests against those programs and the last release; a sk
 	@env -u PYTHONDONTWRITEBYTECODE $(BIN)/python -m pytest --peers -n 2 --dist loadfile $(PYTEST_ARGS)
 
 .PHONY: quick
-quick: $(VENV)/.stamp-dev ## lint and the core tests, in about a minute
+quick: $(VENV)/.stamp-dev ## lint and the core tests
 	@$(BIN)/ruff check .
 	@$(BIN)/python -m pytest -q -n $(WORKERS) --dist worksteal -m "not slow" $(QUICK_TESTS) $(PYTEST_ARGS)
 

@@ -57,6 +57,7 @@ nav:
   - How-to:
       - Operate:
           - how-to/cluster.md
+          - how-to/production.md
           - how-to/members.md
           - how-to/backup.md
           - how-to/switch-protocol.md
@@ -75,6 +76,7 @@ nav:
           - how-to/compute-cluster.md
           - how-to/mlflow.md
           - how-to/traces.md
+          - how-to/optuna.md
           - how-to/import.md
           - how-to/move-and-back-up.md
           - how-to/metadata.md
@@ -97,6 +99,7 @@ nav:
       - reference/protocol-api.md
       - reference/cli.md
       - reference/configuration.md
+      - reference/extras.md
       - reference/metrics.md
       - reference/mlflow.md
       - reference/protocols.md

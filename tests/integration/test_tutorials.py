@@ -1,4 +1,4 @@
-"""The manual's three tutorials work as written."""
+"""The manual's three tutorials and its guide to Optuna work as written."""
 
 import os
 import re
@@ -35,6 +35,13 @@ def run(tmp_path):
 def test_the_ml_engineer_logs_runs_and_promotes_a_model(run):
     run(sys.executable, "-c", "".join(blocks("ml-engineer.md", "python")))
     assert run("synod", "md", "runs", "--endpoints", "local:", "--timeout", "60").count("COMPLETE") == 3
+
+
+@pytest.mark.heavy
+def test_the_optuna_guide_shares_a_study_and_tracks_its_trials(run):
+    pytest.importorskip("optuna")
+    program = "".join(blocks("../how-to/optuna.md", "python")) + "print(len(study.trials), len(synod.runs('parabola')))"
+    assert run(sys.executable, "-c", program).split() == ["12", "2"]
 
 
 @pytest.mark.slow

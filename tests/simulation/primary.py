@@ -5,7 +5,6 @@ is decided once it is durable on a majority that includes the primary. There is 
 """
 
 from collections.abc import Sequence
-from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -53,7 +52,7 @@ def key_of(position: int) -> bytes:
 class Primary(api.Protocol):
     """One replica."""
 
-    def __init__(self, context: api.Context, options: PrimaryOptions, bugs: frozenset[str] = frozenset()) -> None:
+    def __init__(self, context: api.Context, options: PrimaryOptions) -> None:
         assert isinstance(context.applied, int)
         self.me = context.replica
         self.primary = min(context.configuration.replicas)
@@ -61,7 +60,6 @@ class Primary(api.Protocol):
         self.majority = len(context.configuration.replicas) // 2 + 1
         self.stable = context.stable
         self.options = options
-        self.bugs = bugs
         self.delivered = self.committed = context.applied
         self.log: dict[int, tuple[api.Command, ...]] = {}
         self.votes: dict[int, set[int]] = {}
@@ -124,12 +122,16 @@ class Primary(api.Protocol):
         self.tickets[ticket] = position
         effects.persists.append(api.Persist(ticket, (api.Put(LOG, key_of(position), Entry(commands)),)))
         if sender != self.me:
-            after = api.NO_TICKET if "vote counted before its sync" in self.bugs else ticket
-            effects.sends.append(api.Send((sender,), Appended(position), after))
+            effects.sends.append(self.vote(sender, position, ticket))
         elif self.peers:
-            # If this were sent at once, the primary could crash and reuse the position for another value.
-            after = api.NO_TICKET if "position used twice" in self.bugs else ticket
-            effects.sends.append(api.Send(self.peers, Append(position, commands, self.committed), after))
+            effects.sends.append(self.proposal(position, ticket))
+
+    def vote(self, primary: int, position: int, ticket: int) -> api.Send:
+        return api.Send((primary,), Appended(position), after=ticket)
+
+    def proposal(self, position: int, ticket: int) -> api.Send:
+        # If this were sent at once, the primary could crash and reuse the position for another value.
+        return api.Send(self.peers, Append(position, self.log[position], self.committed), after=ticket)
 
     def retransmit(self, effects: api.Effects) -> None:
         """Send each follower its unacknowledged positions and the commit position."""
@@ -189,10 +191,19 @@ PROTOCOL = api.ProtocolSpec(
 )
 
 
+class EarlyVote(Primary):
+    def vote(self, primary: int, position: int, ticket: int) -> api.Send:
+        return super().vote(primary, position, api.NO_TICKET)
+
+
+class EarlyProposal(Primary):
+    def proposal(self, position: int, ticket: int) -> api.Send:
+        return super().proposal(position, api.NO_TICKET)
+
+
+BUGS = {"vote counted before its sync": EarlyVote, "position used twice": EarlyProposal}
+
+
 def planted(bug: str) -> api.ProtocolSpec:
     """Return the protocol with a planted bug, for tests only."""
-
-    def create(context: api.Context, options: Any) -> api.Protocol:
-        return Primary(context, options, frozenset({bug}))
-
-    return replace(PROTOCOL, create=create)
+    return replace(PROTOCOL, create=BUGS[bug])

@@ -6,11 +6,14 @@ import re
 import shlex
 import subprocess
 import sys
+import tomllib
 
 import pytest
+from packaging.requirements import Requirement
 
 from replica import extras
 from tests.support.containers import PROJECT
+from tests.support.docs import DOCS, shell_blocks
 
 CERTS = "cryptography>=42"
 
@@ -82,3 +85,21 @@ def test_nothing_asks_the_package_index_for_synod():
     files += [path for package in ("replica", "bench", "deploy") for path in (PROJECT / package).rglob("*.py")]
     by_name = re.compile(r"""install ['"]?synod(?![\w-])|(?<![\w/-])synod\[""")
     assert [str(path) for path in files if by_name.search(path.read_text())] == []
+
+
+def test_the_manual_lists_every_extra_with_its_packages():
+    declared = tomllib.loads((PROJECT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
+    rows = re.findall(r"^\| `([\w-]+)` \| .+ \| (.+) \|$", (DOCS / "reference/extras.md").read_text(), re.MULTILINE)
+    assert {name: set(packages.split(", ")) for name, packages in rows} == {
+        name: {Requirement(line).name for line in lines} for name, lines in declared.items()
+    }
+
+
+def test_the_manual_agrees_with_the_extras_of_the_image():
+    def names(pattern, text):
+        return set(re.findall(r"\w+", re.search(pattern, text)[1])) - {"and"}
+
+    image = names(r"ARG EXTRAS=(.+)", (PROJECT / "deploy/Dockerfile").read_text())
+    assert names(r"image has ([^.]+)", (DOCS / "reference/extras.md").read_text()) == image
+    assert names(r"\.\[(.+?)\]", shell_blocks("how-to/cluster.md", "The image")[0]) == image
+    assert names(r"\.\[(.+?)\]", shell_blocks("how-to/cluster.md", "Under systemd")[0]) >= image - {"load"}
