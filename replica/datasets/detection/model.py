@@ -191,7 +191,7 @@ class Model:
             errors, labelled = self._counts(labels, kept)
             evidence = min(settings.augmented_evidence, settings.augmented_per_error * errors.sum())
             augmented = kept[source_labels] * evidence / max(kept[source_labels].sum(), 1)
-            weights = np.concatenate([kept, kept[corrected] * settings.corrections, augmented])
+            weights = np.concatenate([kept, kept[corrected] * settings.corrections, augmented]).astype(np.float64)
             rates = ErrorRates(errors, labelled)
             penalties = settings.balance * np.bincount(synthetic_columns, augmented, columns) * (1 / rates.expected - 1)
             expected = ExpectedRates(sample, groups, rates.expected, rates.strengths * settings.expectation, penalties)

@@ -65,7 +65,7 @@ class StageWeights:
 
 def without_context(table: Table, missing: Bits, probabilities: Floats) -> tuple[Floats, Ints]:
     """Return the probabilities with each established value's capped at its median, and the kind of each cell."""
-    capped, kinds = probabilities.copy(), np.where(missing, MISSING, UNUSUAL).astype(np.int8)
+    capped, kinds = probabilities.copy(), np.where(missing, MISSING, UNUSUAL)
     for position, column in enumerate(table.columns):
         usual = group_medians(column.codes, probabilities[position], column.counts)
         established = ((usual < SUSPECT) & (column.counts >= GROUP_MIN))[column.codes] & ~missing[position]
