@@ -98,9 +98,8 @@ def read():
         for key in ("mlflow.artifactLocation", "mlflow.trace.spansLocation"):
             whole["info"]["tags"].pop(key, None)
     for each in client.search_prompts():
-        versions = [
-            client.load_prompt(f"prompts:/{each.name}{suffix}", cache_ttl_seconds=0) for suffix in ("/1", "@live")
-        ]
+        # Not `load_prompt`, which tags the prompt with the current experiment.
+        versions = [client.get_prompt_version(each.name, 1), client.get_prompt_version_by_alias(each.name, "live")]
         found[each.name] = [each.tags, *([one.version, one.template, one.tags, one.commit_message] for one in versions)]
     Path("traces.json").write_text(json.dumps(found))
 
