@@ -16,7 +16,7 @@ from typing import Any, Literal, cast
 
 import msgspec
 
-from bench.load import etcd_messages as etcd
+from bench.load import etcd_methods
 from bench.load.pipeline import BareClient
 from replica.addresses import split_address
 from replica.client import AsyncStore, Indefinite, SynodError, Waiter, connect_async
@@ -41,6 +41,7 @@ from replica.kv.operations import (
 )
 from replica.rpc import Channel, RpcError, Status
 from replica.rpc.tls import TlsFiles
+from replica.wire.etcd import rpc_pb2 as etcd
 
 Outcome = Literal["fail", "unknown"]
 
@@ -210,12 +211,12 @@ class EtcdClient(Client):
         credentials = self._credentials
         if credentials.user:
             request = etcd.AuthenticateRequest(name=credentials.user, password=credentials.token).SerializeToString()
-            reply = await self._channels[0].unary(etcd.AUTHENTICATE, request, timeout_s=self._timeout_s)
+            reply = await self._channels[0].unary(etcd_methods.AUTHENTICATE, request, timeout_s=self._timeout_s)
             self._metadata = (("token", etcd.AuthenticateResponse.FromString(reply).token),)
 
     async def _probe(self, channel: Channel) -> None:
         try:
-            await channel.unary(etcd.STATUS, b"", metadata=self._metadata, timeout_s=self._timeout_s)
+            await channel.unary(etcd_methods.STATUS, b"", metadata=self._metadata, timeout_s=self._timeout_s)
         except RpcError as error:
             if error.status is not Status.PERMISSION_DENIED:  # some releases show their status only to root
                 raise
@@ -349,21 +350,21 @@ def _encode(operation: AnyOperation, *, serializable: bool) -> tuple[str, bytes]
     """Return the method path and the encoded request."""
     match operation:
         case Put():
-            return etcd.PUT, etcd.PutRequest(key=operation.key, value=operation.value).SerializeToString()
+            return etcd_methods.PUT, etcd.PutRequest(key=operation.key, value=operation.value).SerializeToString()
         case Get() | Range():
-            return etcd.RANGE, _encode_range(operation, serializable=serializable).SerializeToString()
+            return etcd_methods.RANGE, _encode_range(operation, serializable=serializable).SerializeToString()
         case Delete():
-            return etcd.DELETE_RANGE, etcd.DeleteRangeRequest(key=operation.key).SerializeToString()
+            return etcd_methods.DELETE_RANGE, etcd.DeleteRangeRequest(key=operation.key).SerializeToString()
         case DeleteRange():
             deletion = etcd.DeleteRangeRequest(key=operation.first, range_end=operation.last)
-            return etcd.DELETE_RANGE, deletion.SerializeToString()
+            return etcd_methods.DELETE_RANGE, deletion.SerializeToString()
         case Transaction():
             request = etcd.TxnRequest(
                 compare=[_encode_compare(each) for each in operation.conditions if isinstance(each, Compare)],
                 success=[_encode_nested(each) for each in operation.then],
                 failure=[_encode_nested(each) for each in operation.otherwise],
             )
-            return etcd.TXN, request.SerializeToString()
+            return etcd_methods.TXN, request.SerializeToString()
         case _:
             raise TypeError(f"etcd has no counterpart of {type(operation).__name__}")
 
@@ -377,25 +378,25 @@ def _encode_range(operation: Get | Range, *, serializable: bool) -> Any:
         limit=operation.limit,
         keys_only=operation.keys_only,
         count_only=operation.count_only,
-        sort_order=etcd.DESCENDING if operation.reverse else 0,
+        sort_order=etcd.RangeRequest.DESCEND if operation.reverse else etcd.RangeRequest.NONE,
         serializable=serializable,
     )
 
 
-_RELATIONS = {"=": etcd.EQUAL, ">": etcd.GREATER, "<": etcd.LESS, "!=": etcd.NOT_EQUAL}
+_RELATIONS = {"=": etcd.Compare.EQUAL, ">": etcd.Compare.GREATER, "<": etcd.Compare.LESS, "!=": etcd.Compare.NOT_EQUAL}
 _TARGETS = {
-    "version": (etcd.VERSION, "version"),
-    "create": (etcd.CREATE, "create_revision"),
-    "mod": (etcd.MOD, "mod_revision"),
+    "version": (etcd.Compare.VERSION, "version"),
+    "create": (etcd.Compare.CREATE, "create_revision"),
+    "mod": (etcd.Compare.MOD, "mod_revision"),
 }
 
 
 def _encode_compare(condition: Compare) -> Any:
     if condition.target == "exists":
         exists = (condition.relation == "=") == bool(condition.operand)
-        relation = etcd.GREATER if exists else etcd.EQUAL
-        return etcd.Compare(key=condition.key, target=etcd.VERSION, result=relation, version=0)
-    target, field = _TARGETS.get(condition.target, (etcd.VALUE, "value"))
+        relation = etcd.Compare.GREATER if exists else etcd.Compare.EQUAL
+        return etcd.Compare(key=condition.key, target=etcd.Compare.VERSION, result=relation, version=0)
+    target, field = _TARGETS.get(condition.target, (etcd.Compare.VALUE, "value"))
     operand = {field: condition.operand}
     return etcd.Compare(key=condition.key, target=target, result=_RELATIONS[condition.relation], **operand)
 

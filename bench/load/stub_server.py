@@ -16,7 +16,7 @@ from typing import Final
 
 import msgspec
 
-from bench.load import etcd_messages as etcd
+from bench.load import etcd_methods
 from bench.load.event_loop import run
 from replica.kv.operations import (
     BATCH_BYTES_MAX,
@@ -34,6 +34,7 @@ from replica.kv.operations import (
     Written,
 )
 from replica.rpc import Call, Metadata, Receiver, Server, Status
+from replica.wire.etcd import rpc_pb2 as etcd
 from replica.wire.v1 import client_pb2
 
 WIRE_VERSION: Final = 1
@@ -133,7 +134,10 @@ async def serve(methods: dict[str, Callable[[Call], Receiver]]) -> tuple[Server,
 
 METHODS: Final[dict[str, dict[str, Callable[[Call], Receiver]]]] = {
     "session": {"/synod.v1.Session/Attach": StubSession},
-    "etcd": dict.fromkeys((etcd.PUT, etcd.RANGE, etcd.DELETE_RANGE, etcd.TXN, etcd.STATUS), StubUnary),
+    "etcd": dict.fromkeys(
+        (etcd_methods.PUT, etcd_methods.RANGE, etcd_methods.DELETE_RANGE, etcd_methods.TXN, etcd_methods.STATUS),
+        StubUnary,
+    ),
 }
 
 

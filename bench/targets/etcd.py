@@ -16,7 +16,7 @@ from typing import Any, Final
 
 import grpc
 
-from bench.load import etcd_messages as etcd
+from bench.load import etcd_methods
 from bench.results import Deployment
 from bench.suites.faults import ON_DISKS
 from bench.targets import clusters
@@ -26,6 +26,7 @@ from deploy import Cluster, ClusterError
 from deploy.drivers import DriverError
 from deploy.drivers.docker import DEFAULT_IMAGE
 from deploy.etcd_image import build_etcd_image, image_version, installed_version
+from replica.wire.etcd import rpc_pb2 as etcd
 
 CALL_TIMEOUT_S: Final = 5.0
 
@@ -156,7 +157,7 @@ class EtcdTarget(Target):
         while True:
             try:
                 result = {
-                    replica: _call(address, etcd.HASH, etcd.HashRequest(), etcd.HashResponse)
+                    replica: _call(address, etcd_methods.HASH, etcd.HashKVRequest(), etcd.HashKVResponse)
                     for replica, address in running.items()
                 }
             except grpc.RpcError as error:

@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from bench.load import etcd_messages as etcd
+from bench.load import etcd_methods
 from bench.load.clients import Credentials, EtcdClient
 from bench.load.generator import GeneratorSpec
 from bench.results import Deployment, Durability
@@ -28,6 +28,7 @@ from replica.client import SynodError
 from replica.client.port import PortOptions
 from replica.client.transport.grpc import GrpcPort
 from replica.rpc import RpcError, Status
+from replica.wire.etcd import rpc_pb2 as etcd
 
 PROBE_TIMEOUT_S: Final = 5.0
 
@@ -105,11 +106,11 @@ async def _query_member(address: str, credentials: Credentials) -> tuple[bool, s
         await client.open()
         status = etcd.StatusResponse()
         try:
-            status.ParseFromString(await client.call(etcd.STATUS))
+            status.ParseFromString(await client.call(etcd_methods.STATUS))
         except RpcError as error:
             if error.status is not Status.PERMISSION_DENIED:
                 raise
-        members = etcd.MemberCount.FromString(await client.call(etcd.MEMBER_LIST)).members
+        members = etcd.MemberListResponse.FromString(await client.call(etcd_methods.MEMBER_LIST)).members
         return bool(status.leader) and status.leader == status.header.member_id, status.version, len(members)
     finally:
         await client.close()

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from bench import results
-from bench.load import etcd_messages as etcd
+from bench.load import etcd_methods
 from bench.load.clients import EtcdClient
 from bench.load.driver import LoadDriver, arrival_times
 from bench.load.generator import GeneratorSpec
@@ -24,6 +24,7 @@ from replica.kv.operations import Got, KeyValue, Put, Range, Ranged, Transacted,
 from replica.rpc import RpcError, Status
 from replica.verification.checker import check
 from replica.verification.verdict import Verdict
+from replica.wire.etcd import rpc_pb2 as etcd
 
 WINDOW = Window(start=100.0, measured_from=101.0, measured_to=103.0, end=104.0)
 
@@ -231,7 +232,7 @@ async def test_an_error_status_raises_with_its_message():
         def message(self, _data: bytes, /) -> None:
             self._call.end(Status.RESOURCE_EXHAUSTED, "too many requests")
 
-    server, port = await serve(METHODS["etcd"] | {etcd.PUT: RejectingStub})
+    server, port = await serve(METHODS["etcd"] | {etcd_methods.PUT: RejectingStub})
     client = await client_of(port)
     with pytest.raises(RpcError, match="resource exhausted: too many requests") as caught:
         await client.issue(Put(b"k", b"v"))
@@ -245,7 +246,7 @@ async def test_a_lost_connection_gives_an_unknown_outcome():
         def message(self, _data: bytes, /) -> None:
             self._call.link.abort("on purpose")
 
-    server, port = await serve(METHODS["etcd"] | {etcd.PUT: DisconnectingStub})
+    server, port = await serve(METHODS["etcd"] | {etcd_methods.PUT: DisconnectingStub})
     client = await client_of(port)
     with pytest.raises(RpcError) as caught:
         await client.issue(Put(b"k", b"v" * 200))
@@ -260,7 +261,7 @@ async def test_an_unanswered_call_fails_at_its_deadline():
 
         def half_closed(self) -> None: ...
 
-    server, port = await serve(METHODS["etcd"] | {etcd.PUT: SilentStub})
+    server, port = await serve(METHODS["etcd"] | {etcd_methods.PUT: SilentStub})
     client = await client_of(port, timeout_s=0.2)
     with pytest.raises(RpcError, match="deadline"):
         await client.issue(Put(b"k", b"v"))
