@@ -6,5 +6,3 @@ Programs in `load/`, `micro/` and `runs/` also run without the subpackage name, 
 """
 
 import replica  # noqa: F401 - its import hooks must be in place before any module of this package loads
-
-__path__ += [f"{__path__[0]}/{package}" for package in ("load", "micro", "runs")]

@@ -11,11 +11,11 @@ exist are left to the standard finders.
 
 from __future__ import annotations
 
-import importlib
+import importlib.util
 import sys
 from collections.abc import Mapping, Sequence
 from importlib.machinery import ModuleSpec, PathFinder
-from types import ModuleType
+from types import CodeType, ModuleType
 
 _ROOTS = ("replica.", "bench.", "deploy.")
 
@@ -29,6 +29,12 @@ class _AliasLoader:
 
     def create_module(self, spec: ModuleSpec) -> None:
         return None
+
+    def get_code(self, name: str) -> CodeType | None:
+        """Return the new module's code, for ``python -m`` with the old path."""
+        spec = importlib.util.find_spec(self._target)
+        code: CodeType | None = spec.loader.get_code(self._target)  # type: ignore[union-attr]
+        return code
 
     def exec_module(self, module: ModuleType) -> None:
         target = importlib.import_module(self._target)
@@ -61,7 +67,11 @@ class AliasFinder:
 
 
 def _alias(name: str, target: str, renamed: Mapping[str, str]) -> ModuleSpec:
-    return ModuleSpec(name, _AliasLoader(target, renamed))  # type: ignore[arg-type]  # importlib.abc is slow to import
+    spec = ModuleSpec(name, _AliasLoader(target, renamed))  # type: ignore[arg-type]  # importlib.abc is slow to import
+    if target_spec := importlib.util.find_spec(target):
+        spec.origin = target_spec.origin
+        spec.submodule_search_locations = target_spec.submodule_search_locations
+    return spec
 
 
 def _compat_of(package: str) -> ModuleType | None:
