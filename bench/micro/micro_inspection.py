@@ -29,10 +29,10 @@ import numpy as np
 from replica.datasets.inspection import Correlation, Findings, Hypotheses, LogisticProbe, Records, inspect
 from replica.datasets.inspection.examples.grammar import queries
 from replica.datasets.inspection.examples.network import Network, train
-from replica.datasets.inspection.examples.sql import hypotheses, model
 from replica.datasets.inspection.inspection import BLOCK_RECORDS
 from replica.datasets.inspection.probes import training_records
 from replica.datasets.inspection.records import Array, Block
+from replica.metadata.examples.sql import hypotheses, model
 
 PROBE: Final = LogisticProbe()
 

@@ -136,6 +136,7 @@ def test_the_metadata_store_is_written_against_the_client_alone():
         door = (
             ("replica.datasets.content",) if path.name in with_files or path.parent.name in {"backup", "traces"} else ()
         )
+        door += ("replica.datasets.inspection",) if path.match("examples/sql.py") else ()
         door += ("replica.wire.typed",) if path.name == "local.py" else ()
         modules = {module for _, module in imports_of(path.read_text(encoding="utf-8")) if module[:8] == "replica."}
         assert all(module.startswith(allowed + door) for module in modules), path

@@ -1,1 +1,1 @@
-"""Runnable examples of the metadata store. `digits` needs the extra ``examples``."""
+"""Examples of the metadata store. `digits` needs the extra ``examples``, and `sql` the extra ``inspection``."""

@@ -1,1 +1,1 @@
-"""End-to-end example of model inspection: a character-level RNN trained on SQL."""
+"""The SQL grammar and the character-level RNN that the example of model inspection uses."""

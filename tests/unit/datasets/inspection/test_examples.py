@@ -38,7 +38,7 @@ def test_the_gradients_of_the_network_match_its_loss():
 
 def test_the_example_runs_from_queries_to_a_page(tmp_path, capsys):
     pytest.importorskip("lark")
-    from replica.datasets.inspection.examples import sql
+    from replica.metadata.examples import sql
 
     arguments = ["--records", "700", "--units", "16", "--steps", "40", "--store", "memory:"]
     assert sql.main([*arguments, "--output", str(tmp_path / "found"), "--page", str(tmp_path / "page.html")]) == 0

@@ -74,7 +74,7 @@ def project(
 
 def main(arguments: list[str] | None = None) -> int:
     """Run the example."""
-    parser = argparse.ArgumentParser(prog="python -m replica.datasets.inspection.examples.sql", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m replica.metadata.examples.sql", description=__doc__)
     parser.add_argument("--records", type=int, default=5000)
     parser.add_argument("--units", type=int, default=128)
     parser.add_argument("--steps", type=int, default=300, help="number of training batches")

@@ -1,0 +1,41 @@
+"""Tests that the names of earlier releases lead to today's objects."""
+
+import asyncio
+import importlib
+import subprocess
+import sys
+
+import pytest
+
+from replica.consensus import interface
+from replica.transport.host import TransportHost, catch_up_callback, handshake_callback
+
+
+def test_both_paths_of_a_benchmark_module_load_one_module():
+    assert importlib.import_module("bench.faults") is importlib.import_module("bench.runs.faults")
+
+
+def test_a_moved_program_runs_under_its_old_path():
+    assert "usage:" in subprocess.check_output([sys.executable, "-m", "bench.micro_log", "--help"], text=True)
+
+
+def test_a_protocol_may_reject_by_the_old_name():
+    assert interface.RejectRead is interface.RejectRequest
+
+
+@pytest.mark.parametrize("base", [object, TransportHost])
+@pytest.mark.parametrize(
+    ("callback", "name"),
+    [
+        (handshake_callback, "check_handshake"),
+        (handshake_callback, "greeted"),
+        (catch_up_callback, "open_catch_up"),
+        (catch_up_callback, "open_lesson"),
+    ],
+)
+def test_a_transport_host_may_implement_either_name(base, callback, name):
+    async def echo(_self, request):
+        return request
+
+    host = type("Host", (base,), {name: echo})()
+    assert asyncio.run(callback(host)("request")) == "request"
