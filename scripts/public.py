@@ -216,7 +216,7 @@ def program_options(module: str) -> Listing:
         warnings.catch_warnings(action="ignore"),  # runpy warns that the module is imported already
     ):
         try:
-            runpy.run_module(module, run_name="__main__", alter_sys=False)
+            runpy.run_module(spec.name, run_name="__main__", alter_sys=False)
         except _ParserCaptured as captured:
             return _parser_options(captured.args[0], f"python -m {module}")
     return {}

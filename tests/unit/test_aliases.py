@@ -1,6 +1,5 @@
 """Tests that the names of earlier releases lead to today's objects."""
 
-import asyncio
 import importlib
 import subprocess
 import sys
@@ -33,9 +32,9 @@ def test_a_protocol_may_reject_by_the_old_name():
         (catch_up_callback, "open_lesson"),
     ],
 )
-def test_a_transport_host_may_implement_either_name(base, callback, name):
+async def test_a_transport_host_may_implement_either_name(base, callback, name):
     async def echo(_self, request):
         return request
 
     host = type("Host", (base,), {name: echo})()
-    assert asyncio.run(callback(host)("request")) == "request"
+    assert await callback(host)("request") == "request"
