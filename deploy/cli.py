@@ -26,6 +26,7 @@ from deploy.shaping import SHAPINGS
 from deploy.topology import available
 from replica.cli.recover import WARNING
 from replica.cli.status import describe_health, table
+from replica.cli.summaries import SummaryGroup
 from replica.consensus.interface import LEADER_REGION
 from replica.output import json_text, printable
 
@@ -34,7 +35,7 @@ __all__ = ["cluster", "member", "parse_option"]
 NOT_READY = 3
 
 
-@click.group()
+@click.group(cls=SummaryGroup)
 def cluster() -> None:
     """Start, inspect and inject faults into a cluster on this machine or on several."""
 
@@ -266,7 +267,7 @@ def logs(folder: Path | None, replica: str, lines: int) -> None:
 @click.argument("groups", nargs=-1, required=True, metavar="GROUP...")
 @cli_errors()
 def partition(folder: Path | None, groups: tuple[str, ...]) -> None:
-    """Partition the network into groups of replicas, e.g. `partition 1,2 3`.
+    """Partition the network into groups of replicas, as in `partition 1,2 3`.
 
     A replica in no group is isolated. Clients still reach every replica.
     """

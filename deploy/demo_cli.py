@@ -14,6 +14,7 @@ from deploy.cli_options import cli_errors
 from deploy.cluster import Cluster
 from deploy.signals import detach_terminal, stop_signals
 from replica.children import python_command
+from replica.cli.summaries import SummaryGroup
 from replica.extras import require
 from replica.output import printable
 
@@ -22,7 +23,7 @@ PAUSE_S: Final = 0.1
 """Pause after each epoch, so that the user can watch the curves grow."""
 
 
-@click.group()
+@click.group(cls=SummaryGroup)
 def demo() -> None:
     """Run a self-contained demonstration."""
 

@@ -18,6 +18,7 @@ from deploy.cluster import READY_TIMEOUT_S, Cluster
 from deploy.join_command import describe_join
 from deploy.members import LEADER_TIMEOUT_S, ChangeInDoubt, ChangeRejected, Members
 from deploy.reconfiguration import SWITCH_IN_DOUBT
+from replica.cli.summaries import SummaryGroup
 from replica.consensus.interface import LEADER_REGION
 from replica.node.config import spell
 from replica.output import json_text, printable
@@ -26,7 +27,7 @@ from replica.wire.v1 import admin_pb2
 POLL_S: Final = 0.05
 
 
-@click.group()
+@click.group(cls=SummaryGroup)
 def member() -> None:
     """List and change the members of a cluster."""
 
@@ -171,7 +172,7 @@ def remove(target: ClusterTarget, *, replica: str, timeout_s: float) -> None:
     _print_endpoints(target, cluster)
 
 
-@click.group()
+@click.group(cls=SummaryGroup)
 def leader() -> None:
     """Transfer the leadership, or choose its region."""
 

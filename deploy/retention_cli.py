@@ -6,10 +6,11 @@ import click
 
 from deploy import admin
 from deploy.cli_options import ClusterTarget, cli_errors, target_options
+from replica.cli.summaries import SummaryGroup
 from replica.kv.retention import DEFAULT_KEEP_S, Retention
 
 
-@click.group()
+@click.group(cls=SummaryGroup)
 def retention() -> None:
     """Turn automatic compaction on or off.
 

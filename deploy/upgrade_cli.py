@@ -9,6 +9,7 @@ import click
 
 from deploy import admin
 from deploy.cli_options import ClusterTarget, cli_errors, target_options
+from replica.cli.summaries import SummaryGroup
 from replica.kv.features import LEVEL_3, SUPPORTED_LEVEL
 from replica.storage.data_directory import COMPATIBLE_FORMAT, is_formatted, read_identity
 from replica.storage.errors import StorageError
@@ -22,7 +23,7 @@ _data_option = click.option(
 )
 
 
-@click.group()
+@click.group(cls=SummaryGroup)
 def upgrade() -> None:
     """Keep a rolling upgrade reversible, or finalize it."""
 

@@ -26,7 +26,9 @@ POLL_S: Final = 0.05
 @json_option
 @cli_errors()
 def verify(target: ClusterTarget, *, timeout_s: float, as_json: bool) -> None:
-    """Compare the state of all replicas at one log position, without downtime.
+    """Compare the state of all running replicas at one log position.
+
+    It needs no downtime. For a stopped replica's files use `synod inspect`, and for a recorded history `synod check`.
 
     Replicas also do this every hour. One that has diverged from a majority of the members stops serving.
 

@@ -53,18 +53,34 @@ CORE_COMMANDS: Mapping[str, str] = MappingProxyType(
 )
 """The store's own commands: name to "module:attribute"."""
 
+_SECTIONS = {
+    "Keys": ("put", "get", "range", "delete", "add", "txn", "watch", "lease", "lock"),
+    "Cluster": ("cluster", "status", "top", "serve", "format", "member", "leader", "drain", "protocol", "upgrade"),
+    "Cluster data": ("backup", "restore", "recover", "migrate", "verify", "inspect", "compact", "retention", "defrag"),
+    "Cluster security": ("certs", "auth", "user", "role", "token"),
+    "Machine learning": ("console", "md", "data", "demo"),
+    "Lab": ("advise", "bench", "model", "simulate", "check"),
+}
+
 
 @click.group(
     cls=LazyGroup,
     core=CORE_COMMANDS,
     entry_point_group=ENTRY_POINT_GROUP,
+    sections=_SECTIONS,
+    epilog="Exit status: 0 success, 1 failure (one line on standard error says why), 2 usage error.",
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
 )
 @click.version_option(__version__, prog_name="synod")
 def main() -> None:
-    """Synod: a replicated key-value store with pluggable consensus.
+    """Synod: a replicated key-value store with pluggable consensus, a metadata store for machine learning, and a lab.
 
-    Exit status: 0 success, 1 failure (one line on standard error says why), 2 usage error.
+    \b
+    First steps:
+      synod cluster up           start three replicas on this machine
+      synod put message hello    write a key
+      synod get message          read it
+      synod COMMAND --help       explain a command
     """
     for line in unknown_variable_warnings(os.environ):
         click.echo(f"Warning: {line}", err=True)

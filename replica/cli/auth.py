@@ -13,6 +13,7 @@ import click
 from replica.cli.arguments import NumberRange
 from replica.cli.connection import connection_options, open_store
 from replica.cli.exit_status import EXIT_STATUS_HELP, exit_on_error
+from replica.cli.summaries import SummaryGroup
 from replica.output import json_text, printable
 
 if TYPE_CHECKING:
@@ -64,7 +65,7 @@ _prefix = click.option("--prefix", is_flag=True, help="All keys that begin with 
 # ---------------------------------------------------------------------------------------------------------------- users
 
 
-@click.group()
+@click.group(cls=SummaryGroup)
 def user() -> None:
     """Manage the cluster's users."""
 
@@ -126,7 +127,7 @@ def list_users(cluster: Auth) -> Report:
 # ---------------------------------------------------------------------------------------------------------------- roles
 
 
-@click.group()
+@click.group(cls=SummaryGroup)
 def role() -> None:
     """Manage the cluster's roles."""
 
@@ -207,7 +208,7 @@ def _report_ranges(ranges: Iterable[tuple[str, bytes, bytes]]) -> Report:
 # ------------------------------------------------------------------------------------------------------- authentication
 
 
-@click.group()
+@click.group(cls=SummaryGroup)
 def auth() -> None:
     """Enable or disable authentication, log in, and show your rights."""
 

@@ -154,9 +154,9 @@ def _print_summary(file: Path | None, summary: BackupSummary, *, as_json: bool, 
 @click.argument("folder", metavar="DIRECTORY", type=click.Path(path_type=Path, file_okay=False))
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def inspect(folder: Path, as_json: bool) -> None:
-    """Summarize and verify the data DIRECTORY of a stopped replica.
+    """Summarize the data DIRECTORY of a stopped replica, and report corruption.
 
-    Nothing is changed.
+    Nothing is changed. To compare running replicas use `synod verify`, and for a recorded history `synod check`.
 
     \b
     Exit status: 0 everything is readable, 1 something is not (one line each),

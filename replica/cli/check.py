@@ -68,7 +68,9 @@ def check_history(
     reader: str | None,
     as_json: bool,
 ) -> None:
-    """Check whether HISTORY is linearizable.
+    """Check whether a recorded HISTORY of client operations is linearizable.
+
+    For the replicas of a running cluster use `synod verify`, and for the files of a stopped one `synod inspect`.
 
     \b
     Exit status:

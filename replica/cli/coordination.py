@@ -13,6 +13,7 @@ import click
 from replica.cli.arguments import NumberRange
 from replica.cli.connection import connection_options, open_store
 from replica.cli.exit_status import EXIT_STATUS_HELP, exit_on_error
+from replica.cli.summaries import SummaryGroup
 
 if TYPE_CHECKING:
     from replica.kv.operations import LeaseDescribed, WatchBatch
@@ -120,7 +121,7 @@ def _show(batch: WatchBatch, *, as_json: bool) -> None:
 _lease = click.argument("lease", type=click.IntRange(min=1))
 
 
-@click.group()
+@click.group(cls=SummaryGroup)
 def lease() -> None:
     """Manage leases. A lease's keys are deleted unless a client keeps renewing it."""
 

@@ -17,6 +17,7 @@ from typing import Any, Final, NoReturn, cast
 import click
 
 from replica import extras
+from replica.cli.summaries import SummaryGroup
 from replica.output import printable, printable_message
 from replica.plugins import entry_points
 
@@ -34,7 +35,7 @@ class CommandUnavailableError(click.ClickException):
         super().__init__(f"the command {name!r} is not available: {self.reason}")
 
 
-class LazyGroup(click.Group):
+class LazyGroup(SummaryGroup):
     """A click group whose commands are named first and imported later.
 
     Args:
@@ -86,25 +87,22 @@ class LazyGroup(click.Group):
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         """Resolve a command as click does, but list the valid names if it is unknown."""
+        if ctx.resilient_parsing:  # shell completion, which must not print errors
+            try:
+                return super().resolve_command(ctx, args)
+            except CommandUnavailableError:
+                return None, None, args[1:]
         names = self.list_commands(ctx)
         if args and args[0] not in names and not args[0].startswith("-"):
             ctx.fail(f"no such command {args[0]!r}; there are: {', '.join(names)}")
         return super().resolve_command(ctx, args)
 
-    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write a line for each command; one that cannot be imported is shown with the reason."""
-        rows = []
-        for name in self.list_commands(ctx):
-            try:
-                command = self.get_command(ctx, name)
-            except CommandUnavailableError as error:
-                rows.append((name, f"(not available: {error.reason})"))
-                continue
-            if command is not None and not command.hidden:
-                rows.append((name, command.get_short_help_str(limit=80)))
-        if rows:
-            with formatter.section("Commands"):
-                formatter.write_dl(rows)
+    def summary(self, ctx: click.Context, name: str) -> str | None:
+        """Return a command's summary, or the reason why it cannot be imported."""
+        try:
+            return super().summary(ctx, name)
+        except CommandUnavailableError as error:
+            return f"(not available: {error.reason})"
 
     def make_context(
         self, info_name: str | None, args: list[str], parent: click.Context | None = None, **extra: Any

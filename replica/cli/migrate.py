@@ -14,6 +14,7 @@ import click
 from replica.addresses import split_address
 from replica.cli.connection import connection_options
 from replica.cli.exit_status import EXIT_STATUS_HELP, FAILED, exit_on_error
+from replica.cli.summaries import SummaryGroup
 from replica.output import json_text, printable
 
 if TYPE_CHECKING:
@@ -24,7 +25,7 @@ T = TypeVar("T")
 BUMP_MAX: Final = 1 << 60
 
 
-@click.group()
+@click.group(cls=SummaryGroup)
 def migrate() -> None:
     """Copy keys and leases from another store, or back to it."""
 

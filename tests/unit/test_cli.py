@@ -6,6 +6,7 @@ import sys
 
 import click
 import pytest
+from click.shell_completion import ShellComplete
 from click.testing import CliRunner
 
 import replica
@@ -160,3 +161,32 @@ def test_verify_does_not_report_equal_states_if_a_replica_holds_older_versions()
     replicas = [VerifiedReplica(replica=number, digest=digest) for number, digest in ((1, "a"), (2, "a"), (3, "b"))]
     assert "an older version" in _summary(VerifyReply(replicas=replicas, compared=9, parts=9), [])
     assert _summary(VerifyReply(replicas=replicas[:2], compared=9, parts=9), []) == "all replicas hold the same"
+
+
+def test_every_command_but_version_is_in_a_section_of_the_help(runner):
+    others = runner.invoke(main, ["--help"]).output.split("Other commands:\n")[1].split("\n\n")[0]
+    assert [line.split()[0] for line in others.splitlines() if line[2] != " "] == ["version"]
+
+
+def test_no_group_truncates_a_summary():
+    groups = [main]
+    while groups:
+        parent = groups.pop()
+        context = click.Context(parent, terminal_width=60)
+        shown = "".join(parent.get_help(context).split())
+        for name in parent.list_commands(context):
+            command = parent.get_command(context, name)
+            summary = command.get_short_help_str(limit=1000)
+            assert command.hidden or "".join(summary.split()) in shown, name
+            assert not summary.endswith(("...", "e.g.", "i.e.")), name
+            if isinstance(command, click.Group):
+                groups.append(command)
+
+
+@pytest.mark.parametrize(
+    ("words", "incomplete", "expected"),
+    [([], "m", ["missing"]), (["hello"], "--n", ["--name"]), (["missing"], "--n", []), (["typo"], "--n", [])],
+)
+def test_completion_tolerates_unknown_and_unavailable_commands(group, words, incomplete, expected):
+    completions = ShellComplete(group, {}, "program", "_COMPLETE").get_completions(words, incomplete)
+    assert [each.value for each in completions] == expected

@@ -19,6 +19,7 @@ from replica.cli.datasets.progress import progress_reporter
 from replica.cli.datasets.read_options import read_flags
 from replica.cli.datasets.versions import publish, read
 from replica.cli.exit_status import FAILED, USAGE
+from replica.cli.summaries import SummaryGroup
 from replica.output import json_text, printable
 from replica.spreadsheets import escape_formulas
 
@@ -38,7 +39,7 @@ def _file_or_url(context: click.Context, parameter: click.Parameter, value: str)
     return value if "://" in value else str(_file.convert(value, parameter, context))
 
 
-@click.group()
+@click.group(cls=SummaryGroup)
 def data() -> None:
     """Publish and read data set versions, and find errors in tables."""
 

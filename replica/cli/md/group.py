@@ -28,6 +28,7 @@ from replica.cli.md.runs import metrics, runs
 from replica.cli.md.space import delete, gc, prune, purge, usage
 from replica.cli.md.tracking import cancel, download, sync, takeover
 from replica.cli.md.updates import alias, archive, publish, tag
+from replica.cli.summaries import SummaryGroup
 from replica.output import json_text, printable
 
 if TYPE_CHECKING:
@@ -35,7 +36,7 @@ if TYPE_CHECKING:
     from replica.metadata.model import AnyObject
 
 
-@click.group()
+@click.group(cls=SummaryGroup)
 def md() -> None:
     """Machine-learning metadata: types, artifacts, runs, versions, lineage.
 
