@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from replica.cli.lazy import LazyGroup
+from replica.plugins import entry_points
 
 if TYPE_CHECKING:
     from replica.consensus.interface import ProtocolSpec
@@ -30,13 +31,18 @@ class ProtocolGroup(LazyGroup):
         return [each for each in params if each.name != "name"] if for_subcommand else params
 
 
+def _complete_name(_ctx: click.Context, _param: click.Parameter, incomplete: str) -> list[str]:
+    names = ["switch", *(point.name for point in entry_points(group="synod.protocols"))]
+    return sorted(name for name in names if name.startswith(incomplete))
+
+
 @click.group(
     cls=ProtocolGroup,
     core={"switch": "deploy.protocol_cli:switch"},
     invoke_without_command=True,
     subcommand_metavar="| switch ...",
 )
-@click.argument("name", required=False)
+@click.argument("name", required=False, shell_complete=_complete_name)
 @click.option("--lines", is_flag=True, help="Show how much code each takes instead, and which parts are shared.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def protocol(name: str | None, lines: bool, as_json: bool) -> None:
