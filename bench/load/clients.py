@@ -397,7 +397,7 @@ def _encode_compare(condition: Compare) -> Any:
         relation = etcd.Compare.GREATER if exists else etcd.Compare.EQUAL
         return etcd.Compare(key=condition.key, target=etcd.Compare.VERSION, result=relation, version=0)
     target, field = _TARGETS.get(condition.target, (etcd.Compare.VALUE, "value"))
-    operand = {field: condition.operand}
+    operand: dict[str, Any] = {field: condition.operand}
     return etcd.Compare(key=condition.key, target=target, result=_RELATIONS[condition.relation], **operand)
 
 
