@@ -12,14 +12,16 @@ _WORD_BOUNDARY: Final = re.compile(r"[\W_]+|(?<=[a-z0-9])(?=[A-Z])|(?<=[A-Z])(?=
 _SUFFIX: Final = r"(?:_?\d+|_value|_str|_string)?$"
 _SECRET_NAME: Final = re.compile(
     r"(?:passwords?|passwd|passphrase|secrets?|credentials?|authorization|(?:db|user|smtp|sql)_(?:pass|pwd)"
-    r"|(?:api|access|secret|private|account|auth|app|license|signing|encryption|subscription|wandb|openai|hf)_?keys?"
+    r"|(?:api|access|secret|private|account|auth|app|license|signing|encryption|subscription|master|admin)_?keys?"
+    r"|(?:wandb|openai|hf|anthropic|gemini|cohere|comet|neptune|kaggle|aws|azure|ssh)_?keys?"
+    r"|(?:hf|hub|api|access|auth)_(?:token|key)_(?:read|write|ro|rw|prod|dev|test)"
     r"|(?:api|access|auth)_tokens)" + _SUFFIX
 )
-_TOKEN_NAME: Final = re.compile(r"(?:^|_|hf|api|auth|access)token" + _SUFFIX)
+_TOKEN_NAME: Final = re.compile(r"(?:^|_|hf|hub|api|auth|access|session|refresh)token" + _SUFFIX)
 _VOCABULARY_NAME: Final = re.compile(
-    r"(?:^|_)(?:[bes]o[stdi]|pad|padding|unk|unknown|oov|sep|separator|delimiter|cls|class|mask|blank|start|end|stop"
+    r"(?:^|_)(?:[bes]o[sdi]|[es]ot|pad|padding|unk|unknown|oov|sep|separator|delimiter|cls|class|mask|blank|start|end|stop"
     r"|special|prefix|middle|suffix|image|video|audio|lang|placeholder|initializer|sentinel|first|last|next|per|max|min"
-    r"|num|n)_token"
+    r"|num|n)_token" + _SUFFIX
 )
 _SPECIAL_TOKEN: Final = re.compile(r"<[^<>]{0,30}>|\[[A-Za-z_]{1,20}\]|\s*")
 _SECRET_SECTION: Final = re.compile(r"(?:^|[._])(?:secrets|credentials|passwords|api_?keys)\.", re.IGNORECASE)
@@ -27,6 +29,7 @@ _SECRET_SECTION: Final = re.compile(r"(?:^|[._])(?:secrets|credentials|passwords
 _URL_PASSWORD: Final = re.compile(r"(://[^\s:/]*:)[^\s/]+(?=@)")
 _ISSUED_KEY: Final = re.compile(
     r"\b(?:(?:hf_|gh[pousr]_|sk-)[A-Za-z0-9]{30,}|(?:github_pat_|glpat-|sk-proj-|sk-ant-)[\w-]{20,})"
+    r"|(?<=\bBearer )[\w.~+/-]{20,}=*"
 )
 _ASSIGNED_NAME: Final = re.compile(r"""(?<![\w.-])(?:([\w.-]++)(?:=|['"]: ?)|(--[\w.-]++) (?!-))""")
 _ASSIGNED_VALUE: Final = re.compile(r"""(['"])((?:(?!\1).)*)|[^\s&;,(){}'"]*""")

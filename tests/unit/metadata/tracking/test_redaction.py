@@ -12,7 +12,8 @@ from replica.metadata.tracking.recorder import validate_params
 from replica.metadata.tracking.redaction import redact
 
 SECRET_NAMES = """hf_token HF_TOKEN hfToken token use_auth_token hub_token tokenizer.token wandb.api_key OPENAI_API_KEY
-APIKey aws_secret_access_key client-secret db.password PGPASSWORD private_key headers.Authorization api_key_2"""
+APIKey aws_secret_access_key client-secret db.password PGPASSWORD private_key headers.Authorization api_key_2
+slack_bot_token image_tokenizer.hf_token special_tokens.token GITHUBTOKEN HF_TOKEN_WRITE kaggle_key"""
 PLAIN_NAMES = """eos_token tokenizer.pad_token padToken max_tokens max_new_tokens tokenizer eos_token_id token_file
 decoder_start_token special_tokens cost_per_token sort_key key forward_pass password_file secretary"""
 
@@ -59,6 +60,7 @@ def test_other_parameters_are_kept(caplog):
         {"data": "https://host/file?a=1&access_token=hunter2"},
         {"json": '{"hub": {"token": "hunter2"}}'},
         {"client": Client()},
+        {"header": "Authorization: Bearer " + "hunter2" * 5},
         {"login": "hf_" + "hunter2" * 5},
     ],
     ids=lambda config: next(iter(config)),
