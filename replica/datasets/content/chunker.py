@@ -19,6 +19,9 @@ TARGET_BYTES_MIN: Final = 1 << 20
 TARGET_BYTES_MAX: Final = 32 << 20
 """Bounds of the target block size. Actual blocks range from half the target to twice the target."""
 
+CONTENT_DEFINED_BYTES_MAX: Final = 8 << 20
+"""The largest target for data sets, whose readers hold several blocks and a parser's buffers at once."""
+
 TARGET_BLOCK_COUNT: Final = 256
 
 WINDOW: Final = 8
@@ -28,10 +31,11 @@ SCAN_BYTES: Final = 1 << 16
 _FACTOR: Final = 0x9E3779B97F4A7C15
 
 
-def target_block_size(file_bytes: int) -> int:
+def target_block_size(file_bytes: int, *, content_defined: bool = False) -> int:
     """Return the power of two, within the bounds, that splits a file into about `TARGET_BLOCK_COUNT` blocks."""
     wanted = max(file_bytes // TARGET_BLOCK_COUNT, 1)
-    return min(max(1 << (wanted - 1).bit_length(), TARGET_BYTES_MIN), TARGET_BYTES_MAX)
+    limit = CONTENT_DEFINED_BYTES_MAX if content_defined else TARGET_BYTES_MAX
+    return min(max(1 << (wanted - 1).bit_length(), TARGET_BYTES_MIN), limit)
 
 
 def split_into_blocks(

@@ -65,7 +65,9 @@ def digest_file(source: Source, name: str, *, content_defined: bool, cache: Cach
     """Compute the digests of a file and its blocks in one pass. Blocks of a remote file are added to ``cache``."""
     whole, blocks = hashlib.sha256(), []
     for block, content in split_into_blocks(
-        source.stream(), target_block_size(source.size()), content_defined=content_defined
+        source.stream(),
+        target_block_size(source.size(), content_defined=content_defined),
+        content_defined=content_defined,
     ):
         whole.update(content)
         blocks.append(block)

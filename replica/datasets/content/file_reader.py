@@ -15,7 +15,7 @@ from replica.datasets.content.block_fetcher import BlockFetcher
 FETCH_THREADS: Final = 4
 """Concurrent block fetches per file."""
 
-READ_AHEAD_BYTES: Final = 64 << 20
+READ_AHEAD_BYTES: Final = 32 << 20
 """The size of the read-ahead window, which is at least one block."""
 
 SIGNATURE_BYTES_MAX: Final = 16

@@ -12,7 +12,7 @@ from tests.support.s3 import BUCKET, s3_server
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800), pytest.mark.skipif(sys.platform != "linux", reason="/proc")]
 
-PROGRAM = r"""
+PRELUDE = r"""
 import os, re, shutil, sys
 from contextlib import contextmanager
 from pathlib import Path
@@ -33,6 +33,15 @@ def measured(step):
 chunker.TARGET_BYTES_MIN = int(sys.argv[1]) << 20
 md = synod.Metadata(synod.connect("memory:", timeout_s=90))
 md.define_type("Train", kind="execution")
+"""
+
+PUBLISH_TABLE = """
+before = megabytes("VmRSS")
+with measured("draft"):
+    md.draft("dataset", "table", data=sys.argv[2])
+"""
+
+TRANSFERS = """
 with md.execution("Train", reclaim=True) as run:
     run.log_artifact(b"1", "first")
     before = megabytes("VmRSS")
@@ -59,7 +68,7 @@ def test_memory_stays_under_256_mb(tmp_path, shards, block_mib):
                     file.write(number.to_bytes(8) + noise)
             variables = {"SYNOD_HOME": "home", "SYNOD_DATA_CACHE": "cache", "SYNOD_ARTIFACTS": f"s3://{BUCKET}/team"}
             environment = os.environ | variables | {"FSSPEC_S3_ENDPOINT_URL": url}
-            command = [sys.executable, "-c", PROGRAM, str(block_mib)]
+            command = [sys.executable, "-c", PRELUDE + TRANSFERS, str(block_mib)]
             output = subprocess.check_output(command, cwd=directory.parent, env=environment, text=True)
     finally:
         shutil.rmtree(directory.parent)
@@ -67,3 +76,19 @@ def test_memory_stays_under_256_mb(tmp_path, shards, block_mib):
     print(growth)  # noqa: T201
     assert len(growth) == 4
     assert max(growth.values()) < 256, growth
+
+
+@pytest.mark.parametrize(
+    ("name", "row"), [("t.csv", "%d,%s\n"), ("t.jsonl", '{"a":%d,"b":"%s"}\n')], ids=["csv", "jsonl"]
+)
+def test_parsing_a_table_with_the_largest_blocks_stays_under_256_mb(tmp_path, name, row):
+    generator = random.Random(0)
+    with (tmp_path / name).open("w") as file:
+        file.writelines(row % (number, generator.randbytes(300).hex()) for number in range(600_000))
+    environment = os.environ | {"SYNOD_HOME": "home", "SYNOD_DATA_CACHE": "cache"}
+    command = [sys.executable, "-c", PRELUDE + PUBLISH_TABLE, "32", name]
+    try:
+        output = subprocess.check_output(command, cwd=tmp_path, env=environment, text=True)
+    finally:
+        (tmp_path / name).unlink()
+    assert int(output.split()[1]) < 256

@@ -26,7 +26,7 @@ from replica.datasets.content.errors import ContentError, NotATable
 from replica.datasets.content.formats import TableFile
 from replica.datasets.content.options import ReadOptions
 
-CHUNK_BYTES: Final = 16 << 20
+CHUNK_BYTES: Final = 4 << 20
 """Approximate size of the chunks that are parsed at once. A chunk ends at a line end."""
 
 DOCUMENT_BYTES_MAX: Final = 256 << 20

@@ -40,3 +40,4 @@ def test_the_target_size_grows_with_the_file_within_bounds():
         4,
         32,
     ]
+    assert target_block_size(1 << 40, content_defined=True) == 8 << 20
