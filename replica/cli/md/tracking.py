@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 @click.option("--list", "only_list", is_flag=True, help="Print what is in the spool, and upload nothing.")
 @click.option("--discard", is_flag=True, help="Delete the DIRECTORIES' runs instead of uploading them.")
 @click.option("--assume-dead", is_flag=True, help="The DIRECTORIES' jobs on other hosts have ended: finish their runs.")
+@click.option("--independent", is_flag=True, help="Ranks whose key no rank 0 uses get runs of their own.")
 @connection_options
 def sync(
     *,
@@ -31,6 +32,7 @@ def sync(
     only_list: bool,
     discard: bool,
     assume_dead: bool,
+    independent: bool,
     as_json: bool,
     **connection: Any,
 ) -> None:
@@ -63,22 +65,25 @@ def sync(
                     url = LOCAL_URL  # recorded offline on another machine
                 targets.setdefault((url, run.header.prefix), []).append(run)
         for (url, prefix), some in targets.items():
-            _upload(some, prefix, connection | {"endpoints": url})
+            _upload(some, prefix, connection | {"endpoints": url}, independent=independent)
     _report(runs, as_json=as_json)
     undone = {"waiting", "failed", "unknown"} if discard else {"waiting", "failed"}
     if not only_list and any(run.status in undone for run in runs):
         sys.exit(NOT_DONE)
 
 
-def _upload(runs: Sequence[SpooledRun], prefix: str, connection: dict[str, Any]) -> None:
+def _upload(runs: Sequence[SpooledRun], prefix: str, connection: dict[str, Any], *, independent: bool) -> None:
     from replica.client import AsyncStore, SynodError
     from replica.metadata import AsyncMetadata
+    from replica.metadata.tracking.independent import upload_independent
     from replica.metadata.tracking.recovery import upload_run
+
+    upload = upload_independent if independent else upload_run
 
     async def upload_all(store: AsyncStore) -> None:
         for run in runs:
             assert run.header is not None
-            await upload_run(AsyncMetadata(store, prefix=prefix, actor=run.header.actor).backend, run)
+            await upload(AsyncMetadata(store, prefix=prefix, actor=run.header.actor).backend, run)
 
     problem = "a store in memory ends with its process; name another with --endpoints"
     try:

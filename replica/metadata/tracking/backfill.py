@@ -6,7 +6,7 @@ It adds what the run lacks, and replaces nothing that the later attempts wrote.
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import msgspec
 from msgspec.structs import replace
@@ -41,6 +41,9 @@ class Backfill(msgspec.Struct, frozen=True, kw_only=True):
     files: set[str]
     directory: str
     """Where the files and models go whose names later attempts have used."""
+    report: Callable[[str], object]
+    conflicts: set[str] = set()
+    """The metrics for which a different stored value has been reported."""
 
     async def filter_points(self, chunks: Sequence[Chunk]) -> list[Chunk]:
         """Return the points before `end_step` whose metric has no value at their step. Raises `RunLost`."""
@@ -50,11 +53,22 @@ class Backfill(msgspec.Struct, frozen=True, kw_only=True):
         for name, points in chunks:
             first, last = points[0].step, min(points[-1].step + 1, STEP_MAX)
             stored = self.backend.points.metric(self.run, name, first=first, last=last, at=self.revision)
-            steps = {point.step async for point in stored}
+            steps = {point.step: point.value async for point in stored}
             end_step = math.inf if is_system_metric(name) else self.end_step
+            for point in points:
+                if point.step < end_step and repr(steps.get(point.step, point.value)) != repr(point.value):  # or NaN
+                    self._report_conflict(name, point.step)
             if kept := [point for point in points if point.step < end_step and point.step not in steps]:
                 missing.append((name, kept))
         return missing
+
+    def _report_conflict(self, name: str, step: int) -> None:
+        if name not in self.conflicts and not is_system_metric(name):
+            self.conflicts.add(name)
+            self.report(
+                f"run {self.run}: {name} keeps the values of another attempt where steps overlap, first at {step}, "
+                "because this one came after its successor. Next time, pass all spools to one `synod md sync`"
+            )
 
     def filter_record(self, record: Record) -> Record:
         """Return what is to be applied of a record other than points."""
@@ -72,7 +86,7 @@ class Backfill(msgspec.Struct, frozen=True, kw_only=True):
         return record
 
 
-async def plan_backfill(backend: Backend, header: Header) -> Backfill | None:
+async def plan_backfill(backend: Backend, header: Header, report: Callable[[str], object]) -> Backfill | None:
     """Return the backfill for a spool, or None if its attempt has no successor."""
     if header.attempt is None:
         return None
@@ -87,6 +101,7 @@ async def plan_backfill(backend: Backend, header: Header) -> Backfill | None:
     return Backfill(
         backend=backend,
         run=run,
+        report=report,
         revision=revision,
         fence=0 if fence is None else fence.mod_revision,
         end_step=end_step,

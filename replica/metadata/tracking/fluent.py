@@ -159,7 +159,7 @@ def start_run(
         arguments["attempt"] = Attempt(
             run=continued, launch=launch, time_ms=now_ms(), step=arguments["step"], reopen=bool(reopen)
         )
-    elif launch.rank:
+    elif launch.rank or launch.distributed:
         arguments["tags"][RANK_TAG] = str(launch.rank)
 
     def make(metadata: AsyncMetadata) -> Run:

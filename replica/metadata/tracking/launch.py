@@ -20,9 +20,10 @@ def validate_label(what: str, label: object) -> str:
 
 def detect_launch(environment: Mapping[str, str], rank: int | None = None, attempt: str | int | None = None) -> Launch:
     """Describe this process's launch; ``rank`` and ``attempt`` override the environment. Raises `InvalidValue`."""
+    explicit, distributed = rank is not None, _number(environment, "WORLD_SIZE") > 1
     rank = _rank(environment) if rank is None else as_int(rank, "a rank")
     if attempt is not None:
-        return Launch(rank=rank, name=validate_label("an attempt", attempt), unique=True)
+        return Launch(rank=rank, name=validate_label("an attempt", attempt), unique=True, explicit=True)
     restarts: dict[str, int] = {}
     if job := environment.get("SLURM_JOB_ID"):
         restarts[storable_text(f"slurm {job}")] = _number(environment, "SLURM_RESTART_COUNT")
@@ -39,7 +40,14 @@ def detect_launch(environment: Mapping[str, str], rank: int | None = None, attem
             if agent := PurePath(environment.get("TORCHELASTIC_ERROR_FILE", "")).parent.parent.parent.name:
                 restarts[storable_text(f"torchrun {agent}")], unique = count, True
     name = " ".join([*(f"{launcher} {count}" for launcher, count in restarts.items()), *parts])
-    return Launch(rank=rank, name=storable_text(name), unique=unique, restarts=restarts)
+    return Launch(
+        rank=rank,
+        name=storable_text(name),
+        unique=unique,
+        restarts=restarts,
+        explicit=explicit,
+        distributed=distributed,
+    )
 
 
 def _rank(environment: Mapping[str, str]) -> int:

@@ -14,16 +14,27 @@ from replica.metadata.backend import Backend
 from replica.metadata.errors import InvalidValue, NotFound, resumed_elsewhere
 from replica.metadata.model import COMPLETE, RUNNING, Execution
 from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.tracking.attempts import StoredAttempt, bind_header, find_run, read_attempts, restarts_since
+from replica.metadata.tracking.attempts import (
+    KEY_TAG,
+    StoredAttempt,
+    bind_header,
+    find_run,
+    read_attempts,
+    restarts_since,
+)
 from replica.metadata.tracking.records import Attempt, Header
 from replica.metadata.tracking.resume import already_complete
 from replica.metadata.tracking.settings import logger
+from replica.platforms import now
 
 RANK_TAG: Final = "synod.rank"
-"""Marks a run that a rank other than 0 started for itself. That rank resumes it as its owner."""
+"""The rank that started a run without a key. Unless that is 0, any rank resumes the run as its owner."""
 
 JOIN_TIMEOUT_S: Final = 15.0
 """How long the start of a rank waits for rank 0. It then spools, and joins in the background."""
+
+RESUME_TIMEOUT_S: Final = 30.0
+"""How long a rank waits for rank 0 before it resumes a run itself, unless the run is known to be rank 0's."""
 
 POLL_FIRST_S: Final = 0.05
 POLL_MAX_S: Final = 1.0
@@ -35,10 +46,36 @@ class AttemptNotStarted(NotFound):
 
 async def is_worker(backend: Backend, attempt: Attempt) -> bool:
     """Return True if a process joins the attempt of rank 0, instead of resuming the run itself."""
-    if attempt.launch.rank and isinstance(attempt.run, int):
-        tags = await backend.tags.tags_at([attempt.run], await backend.db.revision())
-        return tags[attempt.run].get(RANK_TAG) != str(attempt.launch.rank)
-    return attempt.launch.rank != 0
+    if not attempt.launch.rank or not isinstance(attempt.run, int):
+        return attempt.launch.rank != 0
+    tags = (await backend.tags.tags_at([attempt.run], await backend.db.revision()))[attempt.run]
+    if RANK_TAG in tags:
+        return tags[RANK_TAG] == "0"
+    if attempt.launch.explicit or KEY_TAG in tags or await _wait_for_rank_0(backend, attempt):
+        return True
+    logger.warning(
+        "rank 0 has not resumed run %s, so rank %s does. To skip the wait, pass rank=0; to keep waiting, its own rank",
+        attempt.run,
+        attempt.launch.rank,
+    )
+    return False
+
+
+async def _wait_for_rank_0(backend: Backend, attempt: Attempt) -> bool:
+    """Return True once rank 0 of this launch has begun to resume the run, or False after a timeout."""
+    deadline, pause_s = now() + RESUME_TIMEOUT_S, POLL_FIRST_S
+    while True:
+        run, revision = await find_run(backend, attempt.run)
+        if not isinstance(run, Execution) or (run.state == COMPLETE and not attempt.reopen):
+            return True  # `join_attempt` decides, and has the errors
+        for latest in (await read_attempts(backend, run.id, revision))[-1:]:
+            is_current = latest.launch.name == attempt.launch.name and (attempt.launch.unique or run.state == RUNNING)
+            if not latest.launch.rank and (is_current or restarts_since(attempt.launch, latest.launch) < 0):
+                return True
+        if now() >= deadline:
+            return False
+        await asyncio.sleep(pause_s)
+        pause_s = min(2 * pause_s, POLL_MAX_S)
 
 
 async def wait_to_join(backend: Backend, header: Header) -> Header:
@@ -74,6 +111,7 @@ async def join_attempt(backend: Backend, header: Header, *, replay: bool = False
     rank = attempt.launch.rank
     not_started = AttemptNotStarted(
         f"rank 0 has not started the attempt of rank {rank}. If this process trains on its own, pass rank=0"
+        + ("; upload what it has logged with `synod md sync --independent`" if replay and header.begin else "")
     )
     run, _ = await find_run(backend, attempt.run)
     if run is None:
@@ -91,6 +129,7 @@ async def join_attempt(backend: Backend, header: Header, *, replay: bool = False
         candidates = attempts
         if not replay and not attempt.launch.unique:
             candidates = attempts[-1:] if run.state in {RUNNING, COMPLETE} else []
+        candidates = [stored for stored in candidates if replay or not stored.launch.rank]
         chosen = _choose(attempt, [stored for stored in candidates if stored.key not in claims], replay=replay)
         if chosen is not None and (chosen.fence is not None or replay):
             txn.put(prefix + chosen.key.encode(), header.key.encode())

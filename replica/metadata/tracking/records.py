@@ -39,6 +39,10 @@ class Launch(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """No other launch has this name."""
     restarts: dict[str, int] = {}
     """How often each launcher has restarted the job, outermost first."""
+    explicit: bool = False
+    """The caller has named the rank or the attempt."""
+    distributed: bool = False
+    """The environment describes a process group. Without one, the tasks of a launch may be independent."""
 
 
 class Attempt(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -54,6 +58,9 @@ class Attempt(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Once the attempt is in the store: the key of the spool of its rank 0."""
     first_step: int | None = None
     """Once the attempt is in the store: its first default step."""
+    params: dict[str, Any] = {}
+    end: End | None = None
+    """The parameters and the result of a rank that has not joined, in case it is an independent task."""
 
 
 class Header(msgspec.Struct, frozen=True, kw_only=True):

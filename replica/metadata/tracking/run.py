@@ -33,6 +33,7 @@ from replica.metadata.tracking.file_queue import FileQueue
 from replica.metadata.tracking.files import validate_artifact_name
 from replica.metadata.tracking.handover import recover_attempts
 from replica.metadata.tracking.heartbeat import Heartbeat
+from replica.metadata.tracking.independent import upload_own_attempts
 from replica.metadata.tracking.lifecycle import create_run, prepare_run, read_owned_run
 from replica.metadata.tracking.outputs import Output, OutputList, check_unclaimed
 from replica.metadata.tracking.owner import ANSWER_TIMEOUT_S, TERMINATED, Owner
@@ -207,6 +208,12 @@ class Run:
             header = await wait_to_join(self._backend, header)
         if header.id:
             self._execution = await read_owned_run(self._backend, header)
+        elif self._begin.external_id is not None and header.attempt is not None:
+            header = msgspec.structs.replace(
+                header,
+                begin=msgspec.structs.replace(self._begin, time_ms=header.attempt.time_ms),
+                attempt=msgspec.structs.replace(header.attempt, params=dict(self._params)),
+            )
         self._handle, self._rank_pid = RunHandle(header, self._config, socket.gethostname(), ""), os.getpid()
         self._continue_steps()
 
@@ -594,9 +601,7 @@ class Run:
                 logger.warning("run %s received SIGTERM, so its outputs are not published", self.ref)
             end = End(CANCELED, TERMINATED if error is None or clean else f"{TERMINATED} ({_reason(error)})")
         else:
-            assert error is not None
-            stopped = isinstance(error, asyncio.CancelledError | KeyboardInterrupt)
-            end = End(CANCELED if stopped else FAILED, _reason(error))
+            end = _end_for(error)
         owner.end(end)
         return end.state
 
@@ -648,16 +653,30 @@ class Run:
         """Return this process's worker, or None in the owner."""
         return None if self.is_owner else worker_for(self._current_handle())
 
-    def leave(self) -> bool:
+    def leave(self, error: BaseException | None) -> bool:
         """Upload this rank's log, and release its worker. Returns False in other processes, or if repeated."""
         if self._rank_pid != os.getpid():
             return False
         self._rank_pid = 0
         if (worker := existing_worker(self._current_handle())) is not None:
+            if not (header := worker.recorder.header).id and header.attempt is not None:
+                end = End(CANCELED, TERMINATED) if worker.terminated else _end_for(error)
+                attempt = msgspec.structs.replace(header.attempt, end=end)
+                worker.recorder.identify(msgspec.structs.replace(header, attempt=attempt))
             worker.release()
             self.pending = worker.pending
             self._handle = self._current_handle()._replace(header=worker.recorder.header)
         return True
+
+    async def upload_if_independent(self) -> None:
+        """After `leave`: give a task whose rank 0 never came a run of its own."""
+        handle = self._current_handle()
+        if self._attempt is None or handle.header.id or self._config.offline:
+            return
+        if not (self._attempt.launch.explicit or self._attempt.launch.distributed):
+            identity = await upload_own_attempts(self._backend, handle.header, self._config.storage_options)
+            self._handle = handle._replace(header=msgspec.structs.replace(handle.header, id=identity))
+            self.pending = not identity
 
     def _owned(self, what: str = "do that") -> Owner:
         self._current_handle()
@@ -696,6 +715,12 @@ def _as_worker(handle: RunHandle, execution: Execution | None, step: int = 0, re
 
 def _is_clean(error: BaseException | None) -> bool:
     return error is None or (isinstance(error, SystemExit) and error.code in (None, 0))
+
+
+def _end_for(error: BaseException | None) -> End:
+    if error is None or _is_clean(error):
+        return End(COMPLETE)
+    return End(CANCELED if isinstance(error, asyncio.CancelledError | KeyboardInterrupt) else FAILED, _reason(error))
 
 
 def _reason(error: BaseException) -> str:

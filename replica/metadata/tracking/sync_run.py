@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from types import TracebackType
 from typing import Any, Protocol, Self
 
@@ -184,8 +185,12 @@ class SyncRun:
                 raise
         if (state := self._started.record_end(error)) is not None:
             self._upload_end(state)
-        elif self._started.leave() and self._on_end is not None:
-            self._on_end()
+        elif self._started.leave(error) and self._on_end is not None:
+            try:
+                with suppress(Closed):
+                    self._metadata.store.call(lambda _store: self._started.upload_if_independent())
+            finally:
+                self._on_end()
 
     def _upload_end(self, state: str) -> None:
         run = self._started

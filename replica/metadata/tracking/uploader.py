@@ -127,7 +127,7 @@ class Uploader:
         await backend.db.open_nearby()
         self._answered_at = now()
         if self.header.id or not await self._create():
-            if self._replay and (backfill := await plan_backfill(backend, self.header)) is not None:
+            if self._replay and (backfill := await plan_backfill(backend, self.header, self._report)) is not None:
                 self.backfill, self.header = backfill, msgspec.structs.replace(self.header, turn=backfill.fence)
             await require_owned_run(backend, TransactionBuilder(backend.db, reading=True), self.header)
         self._verified, self.progress_at = True, now()

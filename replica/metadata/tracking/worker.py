@@ -68,6 +68,7 @@ class Worker:
         self._stopped = threading.Event()
         self._pid = os.getpid()
         self.used_at = now()
+        self.terminated = False
         self.pending = False
         """True once it is closed with records left in the spool."""
         if self._connects:
@@ -205,6 +206,7 @@ class Worker:
 
     def on_sigterm(self) -> None:
         """Only the owner records the signal: a pool terminates its workers as a matter of course."""
+        self.terminated = True
 
     def before_death(self) -> None:
         """Upload from within the signal handler."""

@@ -8,8 +8,10 @@ from contextlib import suppress
 from itertools import count, permutations
 
 import pytest
+from click.testing import CliRunner
 
 import synod
+from replica.cli.md.tracking import sync
 from replica.metadata import InvalidValue, NotFound, RunLost, WrongState
 from replica.metadata.check import check
 from replica.metadata.model import now_ms
@@ -177,6 +179,62 @@ def test_a_rank_resumes_a_run_of_its_own(job):
     assert job.start(key=None, resume=job.run.id, rank=3).is_owner
 
 
+@pytest.fixture
+def become_task(job, monkeypatch):
+    """Return a function that makes this process a task of srun that does not wait for rank 0."""
+
+    def become(rank, restart=0):
+        for name, value in {"JOB_ID": 7, "STEP_ID": 0, "PROCID": rank, "RESTART_COUNT": restart}.items():
+            monkeypatch.setenv(f"SLURM_{name}", str(value))
+        monkeypatch.setattr(ranks, "JOIN_TIMEOUT_S", 0)
+        monkeypatch.setattr(ranks, "RESUME_TIMEOUT_S", 0)
+
+    return become
+
+
+@pytest.mark.parametrize("creator", [0, 2])
+def test_a_task_resumes_a_run_that_rank_0_does_not(job, become_task, creator):
+    become_task(creator)
+    log(job.start(key=None), [1]).finish(PREEMPTED)
+    become_task(3, restart=1)
+    for error in (PREEMPTED, None):
+        run = job.start(key=None, resume=job.run.id)
+        assert run.is_owner
+        log(run, [2]).finish(error)
+    assert (job.run.state, job.values(), spooled_runs()) == ("COMPLETE", [1, 2, 2], [])
+
+
+@pytest.mark.parametrize("order", [(0, 1), (1, 0)], ids=["rank 0 is first", "the run of a process group"])
+def test_a_task_leaves_the_resume_to_rank_0(job, become_task, monkeypatch, order):
+    if order[0]:
+        monkeypatch.setenv("WORLD_SIZE", "2")
+    job.start(key=None).finish(PREEMPTED)
+    for rank in order:
+        become_task(rank)
+        assert job.start(key=None, resume=job.run.id).is_owner == (rank == 0)
+
+
+@pytest.mark.parametrize("offline", [False, True])
+def test_a_task_with_a_key_of_its_own_gets_its_run(job, become_task, offline):
+    for restart, error in enumerate([PREEMPTED, None]):
+        become_task(3, restart)
+        run = job.start(name="sweep", params={"try": restart}, step=restart, offline=offline, exit_timeout_s=0.01)
+        log(run, [restart] * 2).log_artifact(b"text", f"note-{restart}", background=True)
+        run.finish(error)
+    if offline:
+        assert "--independent" in job.sync()[0]
+        assert CliRunner().invoke(sync, ["--independent"]).exit_code == 0
+    assert (job.run.name, job.run.state, job.values(), spooled_runs()) == ("sweep", "COMPLETE", [0, 1, 1], [])
+    assert (job.md.params(job.run), sorted(job.md.files(job.run))) == ({"try": 1}, ["note-0", "note-1"])
+
+
+def test_a_task_never_truncates_the_run_of_a_rank_0(job, become_task):
+    log(job.start(), [1, 1]).finish(PREEMPTED)
+    become_task(1)
+    log(job.start(step=0, exit_timeout_s=0.01), [2]).finish()
+    assert (job.run.state, job.values(), len(spooled_runs())) == ("FAILED", [1, 1], 1)
+
+
 def test_an_interrupted_start_is_repeated(job, monkeypatch):
     log(job.start(), [1, 1]).finish(PREEMPTED)
     roll_back = attempts.staging.roll_back
@@ -266,9 +324,10 @@ def test_the_spools_of_several_nodes_are_synced_in_any_order(job, tmp_path, monk
         (tmp_path / "weights").write_text(str(number))
         run.log_model(tmp_path / "weights", "net", aliases="last")
         run.finish(PREEMPTED if number < 2 else None)
-    for number in order:
-        assert job.sync(tmp_path / str(number)) == []
-    assert (job.run.state, job.values()[3:]) == ("COMPLETE", [1, 2, 2, 2])
+    problems = [problem for number in order for problem in job.sync(tmp_path / str(number))]
+    stale = order[-1] == 1  # the first attempt has filled step 2, and the last one has fenced the second
+    assert ["first at 2" in problem for problem in problems] == [True] * stale
+    assert (job.run.state, job.values()) == ("COMPLETE", [0, 0, 0 if stale else 1, 1, 2, 2, 2])
     assert job.md.params(job.run) == {"node": 2, "p0": 1, "p1": 1, "p2": 1}
     artifacts = [*job.md.files(job.run).values(), *job.md.versions("net"), "net", "net@last"]
     contents = [synod.download(ref, endpoints=job.store.url, prefix=job.prefix).read_text() for ref in artifacts]

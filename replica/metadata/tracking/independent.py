@@ -1,0 +1,80 @@
+"""Independent tasks: processes with a rank other than 0 whose key no rank 0 uses, as in a sweep under ``srun``.
+
+While such a task runs, it looks like a rank whose rank 0 is slow, so it spools. Once it has ended, its attempt is
+started on its behalf, and its spool joins that attempt like any rank's.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any
+
+from replica.client.errors import Indefinite, SynodError, Unavailable
+from replica.metadata.backend import Backend
+from replica.metadata.errors import RunLost
+from replica.metadata.objects.params import batches, write_params
+from replica.metadata.storage.transaction import TransactionBuilder
+from replica.metadata.tracking.attempts import AttemptStarter, find_run, read_attempts
+from replica.metadata.tracking.lifecycle import built_in_types, define_built_in, end_run, prepare_run, require_owned_run
+from replica.metadata.tracking.records import Header
+from replica.metadata.tracking.recovery import SpooledRun, spooled_runs, upload_run
+from replica.metadata.tracking.settings import logger
+
+
+async def upload_independent(
+    backend: Backend, spooled: SpooledRun, *, storage_options: Mapping[str, Any] | None = None
+) -> None:
+    """Like `upload_run`, but a rank that has not joined its run owns it, unless a rank 0 has ever done so."""
+    if spooled.status == "waiting" and spooled.header is not None:
+        try:
+            await _replay_attempt(backend, spooled.header)
+        except (Unavailable, Indefinite):
+            raise
+        except SynodError as error:
+            spooled.status = "failed"
+            spooled.problems.append(error.reason)
+    await upload_run(backend, spooled, storage_options=storage_options)
+
+
+async def upload_own_attempts(backend: Backend, own: Header, storage_options: Mapping[str, Any] | None) -> int:
+    """Upload the spools of a task that has just ended, oldest first. Returns the run's id, or 0 if its spool stays."""
+    identity = 0
+    with suppress(Unavailable, Indefinite, OSError):  # the worker has warned that its spool stays
+        for spooled in spooled_runs():
+            header = spooled.header
+            if header is not None and (header.url, header.prefix, header.ref) == (own.url, own.prefix, own.ref):
+                if header.attempt is None or not header.attempt.launch.rank:
+                    return 0
+                await upload_independent(backend, spooled, storage_options=storage_options)
+                if header.key == own.key and spooled.status == "uploaded":
+                    identity = spooled.id
+    if identity:
+        logger.warning("no rank 0 used this key, so the spool became run %s. Pass rank=0 to log it live", identity)
+    return identity
+
+
+async def _replay_attempt(backend: Backend, header: Header) -> None:
+    """Do what rank 0 would have done: start the attempt, and write its parameters and its result. Idempotent."""
+    attempt = header.attempt
+    if header.id or header.begin is None or attempt is None or not attempt.launch.rank:
+        return
+    run, revision = await find_run(backend, attempt.run)
+    for stored in [] if run is None else await read_attempts(backend, run.id, revision):
+        is_peer = stored.launch.name == attempt.launch.name and stored.launch.rank != attempt.launch.rank
+        if is_peer or not stored.launch.rank:
+            return
+    lease = await prepare_run(backend, None)
+    for name in built_in_types(header.begin):
+        await define_built_in(backend, name)
+    started = await AttemptStarter(backend, header, lease).start()
+    with suppress(RunLost):  # a later attempt has resumed the run
+        for batch in batches(attempt.params):
+
+            async def write(txn: TransactionBuilder, batch: dict[str, Any] = batch) -> None:
+                await require_owned_run(backend, txn, started)
+                write_params(backend.db, txn, started.id, batch)
+
+            await backend.db.transact("log parameters", write)
+        if attempt.end is not None:
+            await end_run(backend, started.id, attempt.end.state, attempt.end.error, fence=started.turn)
