@@ -280,6 +280,7 @@ def test_an_attempt_that_may_live_on_another_host_is_uploaded_first_and_kept(job
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize("once", [True, False], ids=["answer lost", "process dies"])
 async def test_a_sync_that_fails_at_any_request_is_finished_by_the_next(job, home, tmp_path, monkeypatch, once):
     monkeypatch.setattr("replica.metadata.storage.database.PAUSE_MAX_S", 0.0)
