@@ -202,7 +202,7 @@ class UserTarget:
         try:
             self._cache.keep_note(f"{RECEIPT_ATTRIBUTE} {self.root}", encoded)
         except OSError as error:
-            _log.warning("cannot record the download in the cache %s: %s", self._cache.folder, error.strerror)
+            _log.warning("cannot record the download in the cache: %s", error)
 
 
 @contextmanager
