@@ -23,6 +23,7 @@ from replica.client.errors import (
     MaybeCommitted,
     NotCommitted,
     Overloaded,
+    PermissionDenied,
     StorageFull,
     Unavailable,
     Unsupported,
@@ -123,7 +124,13 @@ class Database:
                         (Put(key, b"%d" % LAYOUT), Put(self.keys.summarised, b"")),
                         (Get(key),),
                     )
-                    await self.execute(begin)
+                    try:
+                        await self.execute(begin)
+                    except PermissionDenied as error:
+                        raise PermissionDenied(
+                            f"there is no metadata store under {self.keys.prefix.decode()!r} yet. Check the prefix, or "
+                            f"open it once with write access, which creates it: {error.reason}"
+                        ) from None
                     got = await self.store.read(Get(key))
             except Unsupported as error:
                 raise NeedsTotalOrder(f"this cluster cannot hold a metadata store: {error.reason}") from None

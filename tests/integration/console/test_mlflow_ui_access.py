@@ -64,6 +64,14 @@ async def test_only_the_consoles_own_page_acts_with_the_visitors_rights(client):
         assert await statuses(client, OWN_PAGE[0]) == [401] * 3
 
 
+async def test_a_reader_learns_that_the_store_does_not_exist_yet(client):
+    form_key = re.search(r'name="form_key" value="(\w+)"', (await client.get("/sign-in")).text)[1]
+    page = await client.post("/sign-in", data={"form_key": form_key, "token": "read-secret"})
+    call = await client.get(f"{API}/experiments/search", headers={"authorization": "Bearer read-secret"})
+    assert "no metadata store" in call.json()["message"]
+    assert "no metadata store" in page.text
+
+
 async def test_the_ui_needs_a_sign_in_and_guards_its_previews(client):
     link = "/mlflow-link?route=/models/a%2520b%3Fx=1"
     assert [(await client.get(path)).status_code for path in ("/mlflow-ui", link)] == [401, 401]
