@@ -137,18 +137,25 @@ class TraceFiles:
             return msgspec.json.decode(content, type=_UploadedSpans).spans
         return []
 
+    def list_uploads(self, record: TraceRecord) -> list[str]:
+        """Return the names of the files that clients have uploaded for a trace."""
+        names = {name for stored in self.stored(self.upload_directory(record)) for name in stored.files()}
+        return sorted(name for name in names if name and RESERVED_PREFIX not in name)
+
     def read_uploads(self, record: TraceRecord) -> dict[str, bytes]:
         """Return the files that clients have uploaded for a trace, by name."""
-        directory = self.upload_directory(record)
-        names = sorted({name for stored in self.stored(directory) for name in stored.files()})
-        return {name: self.read(f"{directory}/{name}") for name in names if name and RESERVED_PREFIX not in name}
+        return {name: self.read(f"{self.upload_directory(record)}/{name}") for name in self.list_uploads(record)}
+
+    def upload_path(self, record: TraceRecord, name: str) -> str:
+        """Return the path of an upload. Raises `UnsafeName` if it could leave its directory on any platform."""
+        if "\0" in name or not {"", ".", ".."}.isdisjoint(re.split(r"[/\\:]", name)):
+            raise UnsafeName(f"{name[:80]!r} is not a relative path inside the directory of a trace")
+        return f"{self.upload_directory(record)}/{name}"
 
     def write_uploads(self, record: TraceRecord, files: Mapping[str, bytes]) -> None:
         """Write files as if a client had uploaded them. Raises `UnsafeName`."""
         for name, content in files.items():
-            if "\0" in name or not {"", ".", ".."}.isdisjoint(re.split(r"[/\\:]", name)):
-                raise UnsafeName(f"{name[:80]!r} is not a relative path inside the directory of a trace")
-            self._write(f"{self.upload_directory(record)}/{name}", content)
+            self._write(self.upload_path(record, name), content)
 
     def read(self, path: str) -> bytes:
         """Return a file's content. Raises `NoData`, and `InvalidValue` beyond `TRACE_BYTES_MAX`."""

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from functools import partial
 from typing import Final
 
 import msgspec
 
 from replica.datasets.content.errors import ContentError
+from replica.metadata.errors import InvalidValue
 from replica.metadata.mlflow.mapping import padded_native_id
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.traces import model
@@ -29,17 +32,10 @@ class _Payload(msgspec.Struct, omit_defaults=True):
 
 async def export_traces(traces: TraceStore, experiment: int, revision: int) -> AsyncIterator[TraceRecord | LeftOut]:
     """Yield the traces of an experiment. One whose files cannot be read keeps its summary, and is reported."""
-
-    async def read(record: model.TraceRecord) -> Trace | LeftOut:
-        try:
-            return await traces.read_whole(record)
-        except (ContentError, OSError) as error:
-            return LeftOut(what=f"the spans and files of the trace {record.info.trace_id}: {error}")
-
     async for page in traces.table.pages(revision, experiment):
         for group in split_by_size(page):
-            for record, found in zip(group, await map_concurrently(read, group), strict=True):
-                payload = _Payload(found.spans, found.files) if isinstance(found, Trace) else _Payload()
+            found = await map_concurrently(partial(_read_payload, traces), group)
+            for record, (payload, problems) in zip(group, found, strict=True):
                 text = msgspec.json.encode(payload).decode()
                 for start in range(0, len(text), PART_CHARACTERS):
                     end = start + PART_CHARACTERS
@@ -47,8 +43,29 @@ async def export_traces(traces: TraceStore, experiment: int, revision: int) -> A
                     yield TraceRecord(
                         id=record.info.trace_id, experiment=str(experiment), info=info, data=text[start:end]
                     )
-                if isinstance(found, LeftOut):
-                    yield found
+                for problem in problems:
+                    yield problem
+
+
+async def _read_payload(traces: TraceStore, record: model.TraceRecord) -> tuple[_Payload, list[LeftOut]]:
+    """Return the spans and files of a trace that can be read, and what cannot."""
+    payload, files = _Payload(), traces.files
+    problems: list[LeftOut] = []
+
+    @contextmanager
+    def reporting(part: str) -> Iterator[None]:
+        try:
+            yield
+        except (ContentError, OSError, InvalidValue) as error:
+            problems.append(LeftOut(what=f"{part} of the trace {record.info.trace_id}: {error}"))
+
+    with reporting("the spans"):
+        payload.spans = await traces.spans(record)
+    with reporting("the files"):
+        for name in await asyncio.to_thread(files.list_uploads, record):
+            with reporting(f"the file {name!r}"):
+                payload.files[name] = await asyncio.to_thread(files.read, files.upload_path(record, name))
+    return payload, problems
 
 
 class TraceLoader:
@@ -101,7 +118,7 @@ class TraceLoader:
     async def _repair(self, record: model.TraceRecord, trace: Trace) -> None:
         files = self._traces.files
         if trace.files:
-            present = await asyncio.to_thread(files.read_uploads, record)
+            present = await asyncio.to_thread(files.list_uploads, record)
             missing = {name: content for name, content in trace.files.items() if name not in present}
             await asyncio.to_thread(files.write_uploads, record, missing)
         spans, readable = [], []

@@ -5,6 +5,7 @@ import shutil
 import pytest
 
 from replica.metadata import AsyncMetadata
+from replica.metadata.traces.store import open_traces
 from replica.metadata.transfer import export, import_records, read_lines, write_lines
 from replica.metadata.transfer.parquet import read_parquet, write_parquet
 from tests.unit.metadata.transfer.mlflow_sources import (
@@ -90,6 +91,23 @@ async def test_an_export_carries_whole_traces_and_repairs_lost_spans(store, tmp_
     assert (await import_records(store.metadata, records)).added == {"spans": 2}
     assert await read_traces(other) == await read_traces(store.metadata) == before
     assert await census(other) == await census(store.metadata)
+
+
+@pytest.mark.parametrize(("name", "size"), [("video", 2000), ("a::b", 1)])
+async def test_one_unfit_upload_stops_neither_an_export_nor_its_import(store, tmp_path, monkeypatch, name, size):
+    await bring(store, database(tmp_path / "db", MORE + TRACES))
+    before, traces = await read_traces(store.metadata), await open_traces(store.metadata.backend)
+    (record,), _ = await traces.table.read(["tr-1"])
+    uploads = tmp_path / "root" / traces.files.upload_directory(record)
+    uploads.mkdir(parents=True, exist_ok=True)
+    (uploads / name).write_bytes(bytes(size))
+    (uploads / "notes").write_bytes(b"kept")
+    before["tr-1"].files["notes"] = b"kept"
+    monkeypatch.setattr("replica.metadata.traces.files.TRACE_BYTES_MAX", 1000)
+    problems, other = [], AsyncMetadata(store.metadata.store, prefix="other/")
+    await import_records(other, [each async for each in export(store.metadata, on_problem=problems.append)])
+    assert [name in str(each) for each in problems] == [True]
+    assert await read_traces(other) == before
 
 
 async def test_an_export_of_format_3_is_read(store):
