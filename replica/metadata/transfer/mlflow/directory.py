@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import os
 import re
 import sqlite3
 from collections.abc import Callable, Iterator, Mapping
@@ -50,17 +51,19 @@ _COLUMNS: Final = {
 
 _STATUSES: Final = {1: "RUNNING", 2: "SCHEDULED", 3: "FINISHED", 4: "FAILED", 5: "KILLED"}
 
+_ENTRY_NAME: Final = re.compile(r"(version-)?[0-9]+|(m-|tr-)?[0-9a-f]{32}")
+
 _JOINED: Final = re.compile(r"\S+ \S+ -?[0-9]{13,} (?:[-+.e0-9]+|nan|-?inf) -?[0-9]+\s")
 """A line that was cut in its step, followed by the next point."""
 
 
 def load_directory(directory: Path) -> sqlite3.Connection:
     """Read a file store into a database that is deleted when it is closed. Raises `TransferFileError`."""
-    experiments = [*_entries(directory), *_entries(directory / ".trash")]
-    if not experiments and not any(_entries(directory / "models")):
-        raise TransferFileError(f"{directory}: not an MLflow directory: no subdirectory has a meta.yaml")
     db = temporary_database()
     try:
+        experiments = [*_entries(directory), *_entries(directory / ".trash")]
+        if not experiments and not any(_entries(directory / "models")):
+            raise TransferFileError(f"{directory}: not an MLflow directory: no subdirectory has a meta.yaml")
         for table, columns in _COLUMNS.items():
             db.execute(f"CREATE TABLE {table} ({columns.replace(' ', ', ')})")
             db.execute(f"CREATE INDEX by_{table} ON {table} ({columns.split()[0]})")
@@ -121,8 +124,9 @@ class _Loader:
         self._insert("trace_info", trace_row(document), request_id=place.name, experiment_id=experiment)
         self._insert_files("trace_tags", place / "tags", place.name)
         self._insert_files("trace_request_metadata", place / "request_metadata", place.name)
-        for path in sorted((place / "assessments").glob("*.yaml")):
-            self._insert("assessments", assessment_row(_read_meta(path.parent, path.name)), trace_id=place.name)
+        for _, path in _files(place / "assessments"):
+            if path.suffix == ".yaml":
+                self._insert("assessments", assessment_row(_read_meta(path.parent, path.name)), trace_id=place.name)
 
     def _load_run(self, place: Path, experiment: str) -> None:
         meta, run = _read_meta(place), place.name
@@ -209,18 +213,35 @@ def _printable(text: object) -> str:
 
 
 def _entries(directory: Path, file: str = "meta.yaml") -> Iterator[Path]:
-    """Yield the subdirectories that have a file."""
+    """Yield the subdirectories that have a file, and the damaged entries that should have it."""
     if directory.is_dir():
         for name in sorted(each.name for each in directory.iterdir()):
-            if (directory / name / file).is_file():
+            if name != "lost+found" and _is_entry(directory / name, file):
                 yield directory / name
 
 
-def _files(directory: Path) -> Iterator[tuple[str, Path]]:
-    """Yield the files under a directory, with their relative paths."""
-    for path in sorted(directory.rglob("*")):
+def _is_entry(place: Path, file: str) -> bool:
+    try:
+        names = {each.name for each in place.iterdir()}
+    except (FileNotFoundError, NotADirectoryError):
+        return False
+    except OSError:  # loading it reports the error
+        return True
+    if file in names or not _ENTRY_NAME.fullmatch(place.name):
+        return file in names
+    # A database's artifact root has the same names, but holds only artifacts.
+    has_runs = any(_ENTRY_NAME.fullmatch(name) and os.path.isfile(place / name / file) for name in names)
+    return has_runs or not names.isdisjoint({"tags", "params", "metrics"})
+
+
+def _files(directory: Path, prefix: str = "") -> Iterator[tuple[str, Path]]:
+    """Yield the files under a directory, with their relative paths. Unlike `Path.rglob`, it raises `OSError`."""
+    for path in sorted(directory.iterdir()) if directory.is_dir() else ():
+        key = prefix + os.fsencode(path.name).decode(errors="backslashreplace")
         if path.is_file():
-            yield bytes(path.relative_to(directory)).decode(errors="backslashreplace"), path
+            yield key, path
+        elif not path.is_symlink():
+            yield from _files(path, f"{key}/")
 
 
 def _read_text(path: Path) -> str:

@@ -1,5 +1,6 @@
 """Sources that are copied, in use, torn or moved, and the URLs of databases."""
 
+import os
 import random
 import sqlite3
 from contextlib import closing
@@ -122,6 +123,49 @@ async def test_a_torn_file_neither_stops_the_import_nor_looks_like_a_deletion(st
             assert not report.removed
         path.write_bytes(whole)
     assert await census(store.metadata) == before
+
+
+@pytest.mark.parametrize("level", [1, 2], ids=["run", "experiment"])
+async def test_an_entry_without_its_meta_file_is_reported_and_not_deleted(store, tmp_path, level):
+    root = directory(tmp_path)
+    (root / "7" / FIRST / "artifacts").mkdir(parents=True)  # of a database that keeps its files here
+    await bring(store, str(root))
+    (min(root.rglob("loss")).parents[level] / "meta.yaml").unlink()
+    report = await bring(store, str(root))
+    assert (report.removed, report.left_out) == ({}, {"damaged entries in the directory": 1})
+
+
+@pytest.mark.parametrize("level", [0, 1, 2], ids=["metrics", "run", "experiment"])
+async def test_a_directory_of_another_user_is_reported_and_the_rest_imported(store, tmp_path, monkeypatch, level):
+    root = directory(tmp_path)
+    (root / "lost+found").mkdir()
+    denied = (f"{min(root.rglob('loss')).parents[level]}/", f"{root}/lost+found/")
+
+    def restrict(function, suffix):  # file modes do not bind root
+        def call(path, **options):
+            if f"{path}{suffix}".startswith(denied):
+                raise PermissionError(13, "Permission denied", str(path))
+            return function(path, **options)
+
+        return call
+
+    with monkeypatch.context() as patch:
+        for name, suffix in (("stat", ""), ("scandir", "/"), ("listdir", "/")):
+            patch.setattr(os, name, restrict(getattr(os, name), suffix))
+        report = await bring(store, str(root))
+    assert report.left_out == {"damaged entries in the directory": 1}
+    assert report.added["executions"] == (0 if level == 2 else 3)
+
+
+def test_a_tracking_uri_may_have_escapes_and_options(tmp_path):
+    root, literal = tmp_path / "my runs é", tmp_path / "a%20b?c=d"
+    root.mkdir()
+    (root / "db").touch()
+    literal.touch()
+    assert read_mlflow(root.as_uri()).path == read_mlflow(f"file://localhost{root}").path == root
+    assert read_mlflow(f"sqlite:///{root}/db?timeout=30").path == root / "db"
+    assert read_mlflow(f"sqlite:///{quote(str(root))}/db").path == root / "db"
+    assert read_mlflow(f"sqlite:///{literal}").path == literal
 
 
 @pytest.mark.parametrize("recorded", ["file:///old%20home/mlruns", "./mlruns", "file:///C:/Users/ada/mlruns"])
