@@ -139,7 +139,12 @@ class UserTarget:
 
     def prepare(self) -> None:
         """Remove the earlier version, and rename the user's files that would be overwritten."""
-        for name in self._missing - {entry.name for entry in self._read_receipt()}:
+        unedited = {
+            entry.name
+            for entry in self._read_receipt()
+            if entry.name in self._missing and _has_content(self.root, File(entry.name, entry.size, entry.digest))
+        }
+        for name in self._missing - unedited:
             path = self.root / name
             if path.is_file() and not _has_content(self.root, self._files[name]):
                 backups = (f"{path}.~{number}~" for number in itertools.count(1))

@@ -142,3 +142,8 @@ def test_a_chain_is_read_only_at_the_start_of_a_uri(tmp_path):
         system.of.close()
     assert Source("memory://b/a::file:///c").filesystem() == (fsspec.filesystem("memory"), "/b/a::file:///c")
     assert Source("/data/http://host/a").path == "/data/http://host/a"
+
+
+def test_an_edited_file_is_kept_when_a_download_replaces_it(version, tmp_path):
+    target = make(version("net@1", {"config": b"1"})(tmp_path / "out"), {"config": b"edited"})
+    assert contents(version("net@2", {"config": b"2"})(target)) == {"config": b"2", "config.~1~": b"edited"}
