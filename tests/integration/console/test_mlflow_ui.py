@@ -22,9 +22,17 @@ RECORD_EVENTS = """
 window.toasts = new Set();
 addEventListener("message", ({ data }) => { window.ranIn ??= data.ranIn; });
 new MutationObserver(() => {
-  for (const toast of document.querySelectorAll("[class*=notification-notice-error]")) toasts.add(toast.textContent);
+  const icons = document.querySelectorAll("[class*=notification-notice-icon-error]");
+  for (const icon of icons) toasts.add(icon.closest("[role=alert]").textContent);
 }).observe(document, { childList: true, subtree: true });
 """
+
+PLANT_TOAST = """(() => {
+  let fiber = Object.entries(document.querySelector("#root a")).find(([key]) => key.startsWith("__reactFiber"))[1];
+  while (!fiber.memoizedProps?.notificationAPI) fiber = fiber.return;
+  fiber.memoizedProps.notificationAPI.error({ message: "planted" });
+})()"""
+"""Shows an error as the UI does, to prove that `RECORD_EVENTS` recognizes this release's toasts."""
 
 
 async def expect(page, name, *texts):
@@ -105,6 +113,8 @@ async def test_mlflows_ui_shows_and_edits_what_its_client_logged(browser, secure
         traces = f"/experiments/{ids['traced']}/traces"
         await visit(page, traces, "traces", "capital of France")
         await visit(page, f"{traces}?selectedEvaluationId={ids['trace']}", "trace", "retrieve", "Paris")
+        await page.evaluate(PLANT_TOAST)
+        await page.wait("toasts.has('planted')", "the planted toast")
 
         await asyncio.to_thread(page.driver.switch_to.new_window, "tab")
         await asyncio.to_thread(page.driver.get, image_url)
