@@ -18,7 +18,6 @@ from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import unquote
 
-from replica.datasets.content.sources import local_path
 from replica.metadata.mlflow import MlflowStore
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.traces.store import open_traces
@@ -75,7 +74,7 @@ def read_mlflow(
         )
     path = Path(place.removeprefix("sqlite:///").removeprefix("file://").removeprefix("file:"))
     if is_local and not os.path.exists(path):  # a URI may have escapes and options
-        path = (place.startswith("file://") and local_path(place)) or Path(unquote(str(path).partition("?")[0]))
+        path = Path(unquote(re.sub(r"^(sqlite:///|file:(//(localhost)?)?)|\?.*", "", place)))
     if not path.is_file() and (place.startswith("sqlite:") or not path.is_dir()):
         raise TransferFileError(f"{path}: there is no such {'file' if place.startswith('sqlite:') else 'directory'}")
     return MlflowSource(path, artifacts, copy_artifacts, proxied_from)
