@@ -14,9 +14,10 @@ from typing import Final
 import numpy as np
 from rapidfuzz.distance import Indel
 
+from replica.datasets.detection.dependencies import GROUP_MIN
 from replica.datasets.detection.labels import Labels
 from replica.datasets.detection.predictions import Predictions
-from replica.datasets.detection.repairs import Repair, Template, examples_needed, fields_of, repairs
+from replica.datasets.detection.repairs import Repair, Template, abbreviates, examples_needed, fields_of, repairs
 from replica.datasets.detection.table import Bits, Column, Floats, Table
 from replica.datasets.detection.values import CHARACTERS_MAX, form, is_missing, shape
 
@@ -91,6 +92,12 @@ class _LabelledColumn:
         if is_missing(value) or form(value) not in self.right_forms:
             return False
         return right is None or _numbers(value) != _numbers(right) or not _similar(value, right)
+
+    def interchangeable(self, value: str, right: str) -> bool:
+        """Return True if a wrong value and its correction look like two categories of the column."""
+        if self.right == {right} or abbreviates(value, right) or sorted(value) == sorted(right):
+            return False
+        return min(self.counts[value], self.counts.get(right, 0)) >= GROUP_MIN
 
     def _field_ranges(self, wanted: str) -> dict[int, tuple[int, int]]:
         if wanted not in self._ranges:
@@ -174,7 +181,7 @@ def _by_value(
     """Propagate labels to identical values. ``misplaced`` means that some errors are valid values of other rows."""
     column = labelled.column
     hits, misses = np.zeros((2, len(column.values)))
-    anywhere, corrupt = np.zeros((2, len(column.values)), dtype=bool)
+    anywhere, corrupt, swapped = np.zeros((3, len(column.values)), dtype=bool)
     corrections: dict[int, set[str]] = {}
     supported = _supported_values(column, place, predictions)
     for (value, wrong, right), explained in zip(labelled.labels, contextual, strict=True):
@@ -182,6 +189,7 @@ def _by_value(
         (hits if wrong else misses)[code] += 1
         if wrong and right is not None:
             corrections.setdefault(code, set()).add(right)
+            swapped[code] |= not explained and labelled.interchangeable(value, right)
         # A misspelling or another format is wrong in any row; a well-formed value may just be misplaced.
         valid_elsewhere = explained and supported[code] and form(value) in labelled.right_forms
         corrupt[code] |= wrong and not valid_elsewhere and not labelled.well_formed(value, right)
@@ -189,8 +197,9 @@ def _by_value(
     wrong_codes = set(np.flatnonzero(hits))
     # Do not propagate an error label if the same value is correct in another row.
     hits[[predictions.code(place, value) for value in labelled.right if value in labelled.counts]] = 0
-    if misplaced or 2 * len(column.values) > len(column.codes):
-        hits[(hits == 1) & ~corrupt] = 0
+    # One label cannot tell a swapped value from one that is always wrong, and cannot be cross-validated.
+    swapped |= misplaced or 2 * len(column.values) > len(column.codes)
+    hits[(hits == 1) & swapped & ~corrupt] = 0
     reach = anywhere[column.codes] | ~predictions.supported[place]
     # If a missing value was only ever labelled correct, the column is probably optional.
     gaps = [code for code in np.flatnonzero(misses) if is_missing(column.values[code]) and code not in wrong_codes]

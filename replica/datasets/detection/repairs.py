@@ -101,6 +101,12 @@ class Template:
             part if isinstance(part, str) else _format_field(fields[part[0]], part[1]) for part in self.parts
         )
 
+    @property
+    def reorders(self) -> bool:
+        """Whether fields change places. A typo can add or drop a field, but hardly ever moves one."""
+        order = [part[0] for part in self.parts if not isinstance(part, str)]
+        return order != sorted(order)
+
 
 def fields_of(value: str) -> list[str]:
     """Return the runs of digits and of letters."""
@@ -127,7 +133,7 @@ def repairs(wrong: str, right: str) -> list[Repair]:
     elif shared := Prefix.similarity(wrong, right):
         found.append(Affixes(("", wrong[shared:]), ("", right[shared:])))
     words = {pair for pair in zip(fields_of(wrong), fields_of(right), strict=False) if pair[0] != pair[1]}
-    found += [Word(old, new) for old, new in words if old.isalpha() and old != wrong and _abbreviates(old, new)]
+    found += [Word(old, new) for old, new in words if old.isalpha() and old != wrong and abbreviates(old, new)]
     edits = {
         (wrong[step.src_start : step.src_end], right[step.dest_start : step.dest_end])
         for step in Levenshtein.opcodes(wrong, right)
@@ -138,10 +144,11 @@ def repairs(wrong: str, right: str) -> list[Repair]:
     return [each for each in (*found, *_templates(wrong, right)) if each(wrong) == right]
 
 
-def _abbreviates(one: str, other: str) -> bool:
+def abbreviates(one: str, other: str) -> bool:
+    """Return True if either value could be an abbreviation of the other."""
     short, long = sorted((one.lower(), other.lower()), key=len)
     letters = iter(long)
-    return len(long) > len(short) + 1 and short[0] == long[0] and all(letter in letters for letter in short)
+    return len(long) > len(short) + 1 and short[:1] == long[:1] and all(letter in letters for letter in short)
 
 
 def examples_needed(repair: Repair) -> float:
@@ -152,7 +159,7 @@ def examples_needed(repair: Repair) -> float:
     if isinstance(repair, Word):
         return 1
     if not isinstance(repair, Affixes | Substitution):
-        return 3 if isinstance(repair, Template) else 2
+        return 3 if isinstance(repair, Template) and not repair.reorders else 2
     pairs = repair.pairs if isinstance(repair, Substitution) else tuple(zip(repair.old, repair.new, strict=True))
     old, new = ("".join(each) for each in zip(*pairs, strict=True))
     if old and all(each.isalnum() and len(each) == 1 for each, _ in pairs if each):

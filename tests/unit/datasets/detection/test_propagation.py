@@ -109,3 +109,17 @@ def test_every_learnt_repair_reproduces_its_example_and_takes_any_text():
             for repair in repairs(*pair):
                 assert repair(pair[0]) == pair[1]
                 assert all(isinstance(repair(text), str) for text in texts[:10])
+
+
+@pytest.mark.parametrize(("examples", "flagged"), [(1, 1), (2, ROWS // 4)])
+def test_a_whole_category_is_flagged_only_after_two_labels(examples, flagged):
+    roles = ["child", "alone", "wife", "husband"] * (ROWS // 4)
+    labels = {row: {"role": roles[row].replace("child", "alone")} for row in range(4 * examples)}
+    assert detect({"role": roles}, labels).wrong.sum() == flagged
+
+
+def test_two_examples_establish_a_reordering_of_fields():
+    draw = Random(0)
+    dates = ["3/7/2020", "5/11/2020", *(f"{draw.randint(1, 12)}/{draw.randint(1, 12)}/2020" for _ in range(ROWS))]
+    found = detect({"date": [*dates, "2/9/2021"]}, {0: {"date": "7/3/2020"}, 1: {"date": "11/5/2020"}})
+    assert found.suggestion(len(dates), "date") == "9/2/2021"
