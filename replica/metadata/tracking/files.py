@@ -14,7 +14,7 @@ from typing import Any, Final
 import msgspec
 
 from replica.metadata.errors import InvalidValue
-from replica.metadata.model import Artifact
+from replica.metadata.model import FILE_TYPE, Artifact
 from replica.metadata.properties import validate_name
 from replica.metadata.storage.file_paths import UNASSIGNED, prefix_tag, upload_directory
 from replica.metadata.tracking.progress import progress_bar
@@ -100,12 +100,12 @@ def _answers(location: str, options: Mapping[str, Any] | None) -> bool:
 def fetch_files(artifact: Artifact, target: str | os.PathLike[str] | None, options: Mapping[str, Any] | None) -> Path:
     """Download an artifact's file or directory, verified by its digest. Raises `ContentError`.
 
-    MLflow's clients send no digest, so what they stored is taken as it is now.
+    MLflow's clients send no digest, so a model or a presigned upload that has none is taken as it is now.
     """
     from replica.datasets.content import NoData, download
     from replica.datasets.content.transfer import describe
 
-    if not artifact.digest and "mlflow" in artifact.custom:
+    if not artifact.digest and ("mlflow" in artifact.custom or (artifact.type == FILE_TYPE and artifact.uri)):
         if not artifact.uri:
             raise NoData(f"{artifact.label} was registered with a source that only MLflow's client can resolve")
         found = describe(artifact.uri, storage_options=options)

@@ -16,7 +16,9 @@ from replica.console.artifacts.root import ArtifactRoot, check_path
 from replica.console.mlflow.file_names import decode_name, listed_names
 from replica.datasets.content import UnsafeName, download
 from replica.metadata import AsyncMetadata
+from replica.metadata.mlflow.files import record_upload
 from replica.metadata.mlflow.mapping import run_id_of
+from replica.metadata.tracking.files import fetch_files
 
 PROXY = "/api/2.0/mlflow-artifacts/artifacts"
 API = "/api/2.0/mlflow"
@@ -80,6 +82,17 @@ async def test_no_encoding_of_a_path_leaves_the_root(proxy, path):
     assert (await proxy.http.get(f"{PROXY}?path={path}")).status_code == 400
     assert (proxy.root.parent / "secret").read_text() == "secret"
     assert not list(proxy.root.iterdir())
+
+
+@either_storage
+async def test_a_presigned_upload_whose_digest_was_never_read_is_downloaded_natively(proxy, tmp_path):
+    run_id, directory = await new_run(proxy)
+    await proxy.http.put(f"{PROXY}/{directory}/model.bin", content=b"weights")
+    run = await proxy.md.by_external_id(run_id)
+    await record_upload(proxy.md, run.id, "model.bin", (await proxy.md.files(run))["model.bin"].uri, "")
+    file = (await proxy.md.files(run))["model.bin"]
+    assert not file.digest
+    assert fetch_files(file, tmp_path / "native", None).read_bytes() == b"weights"
 
 
 def test_every_accepted_path_stays_inside_the_root(tmp_path):
