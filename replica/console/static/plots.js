@@ -8,6 +8,7 @@ const COLOURS = [
 
 // Beyond the palette, hues advance by the golden angle, so that none repeats.
 const colourAt = (index) => COLOURS[index] ?? `hsl(${Math.round(index * 137.5) % 360}, 65%, ${38 + (index % 3) * 14}%)`;
+const translucent = (colour) => (colour.startsWith("#") ? `${colour}30` : `hsla(${colour.slice(4, -1)}, 0.19)`);
 
 function paintSwatches(within) {
   for (const swatch of all("[data-colour]", within)) swatch.style.background = colourAt(Number(swatch.dataset.colour));
@@ -65,7 +66,7 @@ function lines(curve, axis) {
   const faint = { ...own, hoverinfo: "skip", hovertemplate: null };
   if (curve.low) {
     const edge = { ...faint, mode: "lines", line: { width: 0 } };
-    return [{ ...edge, y: curve.low }, { ...edge, y: curve.high, fill: "tonexty", fillcolor: `${colour}30` }, own];
+    return [{ ...edge, y: curve.low }, { ...edge, y: curve.high, fill: "tonexty", fillcolor: translucent(colour) }, own];
   }
   return curve.smooth.length ? [{ ...faint, opacity: 0.25 }, { ...own, y: curve.smooth }] : [own];
 }

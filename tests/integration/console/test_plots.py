@@ -1,6 +1,7 @@
 """A sweep of twelve nested runs in a real browser."""
 
 import asyncio
+import json
 import math
 
 import pytest
@@ -12,6 +13,7 @@ from tests.integration.console.support import BROWSER_MARKS, served
 pytestmark = [*BROWSER_MARKS, pytest.mark.peers]
 
 PLOT = "document.querySelector('#plots .plot')"
+OVERFLOW = "document.documentElement.scrollWidth - document.documentElement.clientWidth"
 VISIBLE_ROWS = "document.querySelectorAll('#rows tbody tr:not([hidden])').length"
 
 
@@ -57,6 +59,31 @@ async def test_a_sweep_is_unfolded_compared_and_zoomed(secured, browser, tmp_pat
         await page.wait(f"{points_in_view} < 100 && {PLOT}.layout.xaxis.range[0] < 100", "the overview")
         await page.click("#system-metrics")
         await page.wait("plots.innerText.includes('system/cpu')", "the system metrics")
+
+
+async def test_a_comparison_and_a_logged_table_fit_a_phone(secured, browser, tmp_path, monkeypatch):
+    monkeypatch.setenv("SYNOD_ARTIFACTS", root := str(tmp_path / "files"))
+    table = {"columns": ["question", "answer", "score"], "data": [["<b>Why?</b>", "It depends. " * 30, 0.5]] * 3}
+    async with (
+        connect_async(secured, token="write-secret", timeout_s=30.0) as store,
+        served(secured, artifacts=root) as home,
+    ):
+        md, runs = AsyncMetadata(store), []
+        for number in range(2):
+            async with md.execution("synod.run", params={"lr": number}) as run:
+                await run.log_artifact(json.dumps(table).encode(), "table.json")
+            await md.log_metrics(run.id, {"validation/" * 6: [(0, 1.0), (1, number)]})
+            runs.append(run.id)
+        page = browser(home)
+        screen = {"width": 400, "height": 900, "deviceScaleFactor": 1, "mobile": False}
+        await asyncio.to_thread(page.driver.execute_cdp_cmd, "Emulation.setDeviceMetricsOverride", screen)
+        await page.open(f"/runs/{run.id}/files?path=table.json")
+        await page.type("input[name=token]", "write-secret\n")
+        await page.wait("document.querySelector('#preview td')?.innerText === '<b>Why?</b>'", "the table")
+        assert await page.evaluate(OVERFLOW) == 0
+        await page.open(f"/compare?runs={runs[0]},{runs[1]}")
+        await page.wait(f"{PLOT}?.data?.length === 2", "the plot")
+        assert await page.evaluate(f"[innerWidth, {OVERFLOW}]") == [400, 0]
 
 
 async def log_sweep(md, trials):
