@@ -135,6 +135,7 @@ class GarbageCollector:
         traces = await open_traces(self._backend, policy.roots[0], policy.storage_options)
         deleter = TraceDeleter(traces, report, adopt=policy.adopt)
         await deleter.collect(policy.before_ms)
+        await deleter.collect_links()
         experiments = await deleter.experiments()
         stored = await self._backend.reader.read_stored(experiments, self._db.newest_revision)
         for done, (identity, experiment) in enumerate(zip(experiments, stored, strict=True)):

@@ -36,6 +36,18 @@ _INDEXED_KEYS: Final = frozenset({NAME_TAG, SESSION, USER, MODEL_ID})
 _records: Final = msgspec.json.Decoder(TraceRecord)
 
 
+class PendingLinks(msgspec.Struct):
+    """The runs that were linked to a trace that has not arrived, and the time of the last link."""
+
+    runs: list[str]
+    time_ms: int
+
+
+def decode_links(item: KeyValue) -> PendingLinks:
+    """Decode the value at a `TraceTable.links_key`."""
+    return msgspec.json.decode(item.value, type=PendingLinks)
+
+
 def decode_record(item: KeyValue) -> TraceRecord:
     """Decode a record. The result is the caller's to change."""
     return _records.decode(item.value)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from replica.client import Range
@@ -17,11 +18,14 @@ from replica.metadata.storage.database import reclaiming
 from replica.metadata.storage.keys import hexadecimal
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.traces.model import TraceRecord
-from replica.metadata.traces.records import TIME_MS_MAX, position
+from replica.metadata.traces.records import TIME_MS_MAX, decode_links, position
 from replica.metadata.traces.store import TRACES_IN_FLIGHT, TraceStore, map_concurrently
 
 UNCOMMITTED_MS: Final = 3_600_000
 """A younger file may belong to a transaction that has yet to commit, so gc leaves it whatever the grace period."""
+
+PENDING_LINK_MS: Final = 86_400_000
+"""How long gc keeps a run's link to a trace that has not arrived."""
 
 
 async def delete_traces(traces: TraceStore, experiment: int, trace_ids: Sequence[str]) -> int:
@@ -135,6 +139,21 @@ class TraceDeleter:
                 else:
                     due[name] = file.size
             await self._remove(directory, due, "pinned" if pinned else None)
+
+    async def collect_links(self) -> None:
+        """Delete the links to traces that have not arrived within `PENDING_LINK_MS`."""
+        if self._report.dry_run:
+            return
+        expired_ms = now_ms() - PENDING_LINK_MS
+
+        async def drop(key: bytes, txn: TransactionBuilder) -> None:
+            if (item := await txn.get(key)) is not None and decode_links(item).time_ms <= expired_ms:
+                txn.delete(key)
+
+        pages = self._db.scan_prefix(self._db.keys.trace_links, self._db.newest_revision)
+        keys = [item.key async for page in pages for item in page if decode_links(item).time_ms <= expired_ms]
+        with reclaiming():
+            await map_concurrently(lambda key: self._db.transact(None, partial(drop, key), prefetch=[key]), keys)
 
     async def _delete_record(self, selected: TraceRecord) -> TraceRecord | None:
         deleted = None  # kept across attempts: after a lost response, the next one finds nothing

@@ -308,6 +308,26 @@ async def test_gc_removes_only_old_files_that_no_trace_and_no_backup_needs(site)
     assert files(site.root) == kept
 
 
+async def test_gc_removes_old_links_to_traces_that_never_arrived(site, monkeypatch):
+    run = (await site.http.post(V2 + "runs/create", json={"experiment_id": site.experiment})).json()["run"]["info"]
+    await site.http.post(V2 + "traces/link-to-run", json={"trace_ids": [ONE, TWO], "run_id": run["run_id"]})
+    await site.md.gc(grace_s=0)
+    monkeypatch.setattr("replica.metadata.traces.retention.now_ms", lambda: now_ms() + 2 * 86_400_000)
+    await site.md.gc(dry_run=True)
+    await site.other.start(ONE)
+    await site.md.gc()
+    assert await site.md.store.range(site.md.keys.trace_links).all() == []
+    assert await site.other.search(f"run_id = '{run['run_id']}'") == [ONE]
+
+
+async def test_a_resent_summary_keeps_later_changes_to_its_assessments(site):
+    first = [feedback("stars", 2, assessment_id="a-1")]
+    await site.other.start(ONE, assessments=first)
+    await site.other.post(f"traces/{ONE}/assessments", {"assessment": feedback("stars", 5, overrides="a-1")})
+    info = await site.other.start(ONE, assessments=first)
+    assert [each["valid"] for each in info["assessments"]] == [False, True]
+
+
 @pytest.mark.parametrize("by_gc", [False, True])
 async def test_traces_are_deleted_with_their_experiment(site, by_gc):
     await log_with_image(site.other, ONE)

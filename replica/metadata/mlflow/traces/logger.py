@@ -16,10 +16,12 @@ from replica.metadata.mlflow.files import require_write_access
 from replica.metadata.mlflow.runs import RunStore, missing_run
 from replica.metadata.mlflow.traces import conventions
 from replica.metadata.mlflow.validation import KEY_CHARACTERS_MAX, TAG_CHARACTERS_MAX, validate_count, validate_key
+from replica.metadata.model import now_ms
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.traces.files import check_size, merge_spans
 from replica.metadata.traces.model import DERIVED_TAGS, FINALIZED, Span, SpanBatch, TraceInfo, TraceRecord
+from replica.metadata.traces.records import PendingLinks, decode_links
 from replica.metadata.traces.store import BATCHES_MAX, TraceStore, map_concurrently
 
 LINKS_MAX: Final = 100
@@ -69,7 +71,10 @@ class TraceLogger:
                 info.response_preview = summary.response_preview
             info.metadata |= summary.metadata
             info.tags |= storable_tags(summary.tags)
-            by_id = {each.assessment_id: each for each in info.assessments + summary.assessments}
+            by_id = {each.assessment_id: each for each in info.assessments}
+            for sent in summary.assessments:  # a resent summary must not undo an update or an override
+                if sent.update_time_ms > by_id.setdefault(sent.assessment_id, sent).update_time_ms:
+                    by_id[sent.assessment_id] = sent
             info.assessments = list(by_id.values())
             return record
 
@@ -155,7 +160,8 @@ class TraceLogger:
                 raise missing_run(run_id)
             if record is None:
                 key = self._traces.table.links_key(trace_id)
-                txn.put(key, msgspec.json.encode(sorted({run_id, *await _early_links(txn, key)})))
+                runs = sorted({run_id, *await _early_links(txn, key)})
+                txn.put(key, msgspec.json.encode(PendingLinks(runs, now_ms())))
             elif run_id not in record.info.runs:
                 record.info.runs.append(run_id)
             return record
@@ -227,7 +233,7 @@ class TraceLogger:
 
 async def _early_links(txn: TransactionBuilder, key: bytes) -> list[str]:
     item = await txn.get(key)
-    return [] if item is None else msgspec.json.decode(item.value, type=list[str])
+    return [] if item is None else decode_links(item).runs
 
 
 def _changeable(key: str) -> str:
