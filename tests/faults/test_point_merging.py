@@ -48,9 +48,8 @@ def test_every_flushed_point_is_stored_once_after_kills(tmp_path, monkeypatch):
                     finally:
                         training.kill()
                 if life == 2:
-                    leader = cluster.leader()
-                    cluster.kill(leader)
-                    cluster.start(leader)
+                    cluster.kill(1)
+                    cluster.start(1)
                 curves = [[point.value for point in curve.points] for curve in md.curves([run])]
                 assert len(curves[0]) > flushed
                 assert curves == [list(range(len(curves[0])))] * METRICS

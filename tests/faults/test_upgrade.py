@@ -12,12 +12,13 @@ import json
 import sys
 import time
 from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 from bench.load.increments import audit
-from deploy import Cluster, admin, etcd
+from deploy import Cluster, ClusterError, admin, etcd
 from replica.client import connect, connect_async
 from replica.kv.features import LEVEL_2, SUPPORTED_LEVEL
 from replica.metadata import Metadata
@@ -172,7 +173,8 @@ async def assert_fresh_reads(cluster: Cluster, leader: int) -> None:
     """Make a replica the leader, and read each write back at once, at every replica and through both APIs."""
     while (current := await asyncio.to_thread(cluster.leader)) != leader:
         if current is not None:
-            await asyncio.to_thread(cluster.transfer_leadership, current, leader)
+            with suppress(ClusterError):  # a leader abandons a transfer that takes an election timeout
+                await asyncio.to_thread(cluster.transfer_leadership, current, leader)
     async with connect_async(",".join(cluster.endpoints), timeout_s=60) as store:
         for endpoint in cluster.endpoints * 3:
             for read in (read_natively, read_through_etcd):

@@ -9,6 +9,8 @@ import textwrap
 import time
 from contextlib import suppress
 
+import psutil
+
 import synod
 from replica.metadata.check import check
 
@@ -137,8 +139,15 @@ def local_replica_pid(directory):
     return None
 
 
+def has_exited(pid):
+    with suppress(psutil.NoSuchProcess):
+        return psutil.Process(pid).status() == psutil.STATUS_ZOMBIE
+    return True
+
+
 def stop_local_replica(directory):
+    """Stop the replica and wait for its exit: it still writes to the directory after it has removed its address."""
     if (pid := local_replica_pid(directory)) is not None:
         with suppress(ProcessLookupError):
             os.kill(pid, signal.SIGTERM)
-            wait_until(lambda: local_replica_pid(directory) is None, "the local replica stops")
+            wait_until(lambda: has_exited(pid), "the local replica stops")

@@ -164,6 +164,7 @@ def protocol(request):
 async def deployment(tmp_path, protocol, monkeypatch):
     monkeypatch.setattr("replica.client.session.routing.AVOID_S", 0.5)
     monkeypatch.setattr("replica.client.session.routing.SURVEY_INTERVAL_MAX_S", 1.0)
+    monkeypatch.setattr("replica.client.session.routing.LINEARIZABLE_SHARE", 1)  # load inflates the near round trip
     options = f"{LONG_ELECTION_TIMEOUTS},leader_region=east"
     async with (
         nodes(tmp_path, protocol__name=protocol, protocol__options=options) as cluster,

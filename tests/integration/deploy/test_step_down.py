@@ -3,11 +3,11 @@
 import os
 import subprocess
 import time
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 import pytest
 
-from deploy import Cluster, admin
+from deploy import Cluster, ClusterError, admin
 from deploy.disk_faults import HUNG
 from replica.client import connect
 from tests.support.disk_faults import cluster_with_disk_faults
@@ -44,9 +44,13 @@ def leader_of(cluster):
 
 
 def make_leader(cluster, replica):
-    if (leader := leader_of(cluster)) != replica:
-        cluster.transfer_leadership(leader, replica)
-        wait_for(lambda: cluster.leader() == replica)
+    def leads():
+        if (leader := leader_of(cluster)) != replica:
+            with suppress(ClusterError):  # a leader abandons a transfer that takes an election timeout
+                cluster.transfer_leadership(leader, replica)
+        return leader == replica
+
+    wait_for(leads)
 
 
 def has_logged(cluster, replica, text):

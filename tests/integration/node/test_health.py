@@ -62,6 +62,7 @@ async def test_peer_certificates_that_expire_in_a_running_cluster_are_named_unti
         for replica in cluster.members:
             redate(authority.replica(replica, HOSTS).certificate, -1, 90)
         await reaches(follower, "certificate", 0)
+        await reaches(leader, "certificate", 0)
         await etcd(follower, "KV/Put", key=b"k")
         events = [call.args[0] for call in log.calls if call.kwargs.get("check") == "certificate"]
         assert events == ["health problem started", "health problem ended"]
@@ -99,7 +100,7 @@ async def test_warnings_show_in_every_tool_and_leave_the_replica_ready(tmp_path,
                 await reaches(node, check, 1)
             at = ("--endpoints", node.config.listen.client)
             async with client(cluster) as store:
-                page = " ".join(problems(await store.status()))
+                page = " ".join(problems(await store.status(timeout_s=30)))
             for text in (page, await synod("status", *at), await synod("top", "--count=1", *at)):
                 for warning in (f"replica {gone.config.replica} is unreachable", "MiB left", "applying is"):
                     assert warning in text

@@ -242,7 +242,15 @@ async def test_recovery_uploads_a_live_run_of_another_host_without_ending_it(sha
 async def test_an_operation_outwaits_its_deadline_while_the_local_store_starts(tmp_path, monkeypatch):
     replica, sweep, sweeps = open_port("memory:", PortOptions()), Connection._sweep, []
     monkeypatch.setattr(local, "WARM_UP_S", 120)
-    monkeypatch.setattr(Connection, "_sweep", lambda self: sweeps.append(sweep(self)))
+
+    def sweep_once_the_start_has_begun(connection):
+        if connection._port._starting_until:
+            sweeps.append(sweep(connection))
+        else:  # on a busy machine, the first sweep may precede the first connection attempt
+            connection._sweeper = None
+            connection._schedule_sweep()
+
+    monkeypatch.setattr(Connection, "_sweep", sweep_once_the_start_has_begun)
     monkeypatch.setattr(local.LocalPort, "_find_or_start", lambda _: replica if len(sweeps) > 3 else None)
     try:
         async with synod.connect_async(f"local:{tmp_path}", timeout_s=0.001) as store:
