@@ -187,10 +187,10 @@ def back_up_empty_store(s):
 
 WRITES = {
     "upgrade": Call(1, 1, 4, lambda s: s.md.upgrade()),
-    "relocate": Call(1, 4, 4, lambda s: s.md.relocate("s3://old", s.path.parent)),
-    "check_files": Call(1, 2, 2, lambda s: s.md.check_files()),
+    "relocate": Call(1, 5, 5, lambda s: s.md.relocate("s3://old", s.path.parent)),
+    "check_files": Call(1, 4, 4, lambda s: s.md.check_files()),
     "backup": Call(3, 13, 13, back_up_empty_store),
-    "restore": Call(8, 20, 20, lambda s: back_up_empty_store(s).restore(s.path.with_name("backup"))),
+    "restore": Call(8, 21, 21, lambda s: back_up_empty_store(s).restore(s.path.with_name("backup"))),
     "define_type": Call(1, 3, 5, lambda s: s.md.define_type(s.name, properties={"size": int}, index=["size"])),
     "put_artifact": Call(1, 1, 1, lambda s: s.md.put_artifact("Model", name=s.name, contexts=[s.project])),
     "put_execution": Call(1, 1, 1, lambda s: s.md.put_execution("Train", contexts=[s.project])),
