@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from contextlib import suppress
 
 import pytest
 from click.testing import CliRunner
@@ -73,7 +74,8 @@ class Operator(Upgrade):
     def lead(self, replica):
         def has_moved():
             if (leader := self.cluster.leader()) not in {None, replica}:
-                self.cluster.transfer_leadership(leader, replica)
+                with suppress(ClusterError):  # a leader abandons a transfer that takes an election timeout
+                    self.cluster.transfer_leadership(leader, replica)
             return leader == replica
 
         if self.capabilities.routing == "leader":
