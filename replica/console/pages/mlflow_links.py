@@ -12,7 +12,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from replica.console.mlflow.web_ui import UI_PATH
-from replica.console.pages.compare import COMPARED_MAX
+from replica.console.pages.curve_data import COMPARED_MAX
 from replica.console.rendering import build_url, object_url, redirect, versions_url
 from replica.metadata.mlflow.errors import MlflowError, invalid, not_found
 from replica.metadata.mlflow.store import MlflowStore

@@ -321,7 +321,7 @@ def validate_step(step: object) -> int:
         with suppress(TypeError, ValueError, RuntimeError):  # it has several elements
             step = step.numpy() if hasattr(step, "numpy") and not hasattr(step, "item") else step  # TensorFlow
             step = step.item() if hasattr(step, "item") else step
-        if isinstance(step, Real | Decimal) and not isinstance(step, int):
+        if not isinstance(step, int) and isinstance(step, Real | Decimal):
             if not math.isfinite(step) or step != math.floor(step):
                 raise InvalidValue(f"a step must be a whole number, not {step}; log a fractional epoch as a metric")
             step = math.floor(step)

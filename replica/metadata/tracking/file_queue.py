@@ -75,7 +75,8 @@ class FileQueue:
         """Copy a file into the spool and enqueue it. Returns None if the queue is closed. Raises `UploadFailed`."""
         with self._changed:
             self._changed.wait_for(lambda: not background or self._has_capacity())
-            if self._closed:
+            already_closed = self._closed  # another thread may close the queue during the copy
+            if already_closed:
                 return None
             if self.log is None:
                 self.log, self._end = self._create_log(), Cursor()

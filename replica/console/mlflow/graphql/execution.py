@@ -102,7 +102,7 @@ class _Resolver:
         self.failure: Exception | None = None
         """What fails the whole request. The remaining fields are skipped."""
 
-    def resolve(self, parent: Any, info: GraphQLResolveInfo, **arguments: Any) -> Any:
+    def resolve(self, parent: Any, info: GraphQLResolveInfo[Any], **arguments: Any) -> Any:
         if self.failure is not None:
             return None
         name = info.field_name
