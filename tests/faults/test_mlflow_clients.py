@@ -14,14 +14,16 @@ from tests.support.mlflow import console_process, mlflow_python, run_script
 from tests.support.nodes import eventually
 from tests.support.proxies import load_balancer, needs_nginx
 
-PROGRAM = Path(__file__).parents[1] / "integration/mlflow/programs/log_until_stopped.py"
+PROGRAMS = Path(__file__).parents[1] / "integration/mlflow/programs"
 CLIENTS, KILLS = 16, 4
+ENVIRONMENT = {"MLFLOW_ENABLE_ASYNC_TRACE_LOGGING": "false"}  # feedback needs its trace
 
 
 @needs_nginx
 @pytest.mark.slow
 @pytest.mark.timeout(1800)
-async def test_every_acknowledged_value_is_stored_once(tmp_path):
+@pytest.mark.parametrize("program", ["log_until_stopped.py", "trace_until_stopped.py"])
+async def test_every_acknowledged_value_is_stored_once(tmp_path, program):
     python = mlflow_python()
     cluster = Cluster.create(tmp_path / "cluster", replicas=3, base_port=0)
     progress = tmp_path / "progress"
@@ -40,7 +42,9 @@ async def test_every_acknowledged_value_is_stored_once(tmp_path):
         http = await stack.enter_async_context(httpx.AsyncClient(base_url=url, timeout=120))
         shared = (await http.post("/api/2.0/mlflow/runs/create", json={"experiment_id": "0"})).json()["run"]["info"]
         clients = asyncio.create_task(
-            asyncio.to_thread(run_script, python, PROGRAM, url, CLIENTS, shared["run_id"], cwd=tmp_path)
+            asyncio.to_thread(
+                run_script, python, PROGRAMS / program, url, CLIENTS, shared["run_id"], cwd=tmp_path, **ENVIRONMENT
+            )
         )
         stack.callback((tmp_path / "stop").touch)
 
