@@ -97,7 +97,7 @@ class _LabelledColumn:
         """Return True if a wrong value and its correction look like two categories of the column."""
         if self.right == {right} or abbreviates(value, right) or sorted(value) == sorted(right):
             return False
-        return min(self.counts[value], self.counts.get(right, 0)) >= GROUP_MIN
+        return bool(min(self.counts[value], self.counts.get(right, 0)) >= GROUP_MIN)
 
     def _field_ranges(self, wanted: str) -> dict[int, tuple[int, int]]:
         if wanted not in self._ranges:
