@@ -46,7 +46,7 @@ LOG_FILE: Final = "replica.log"
 class LocalStoreRefused(Unavailable):
     """This host cannot use the local store: another owns it, or the platform runs no replica."""
 
-    advice = ""
+    advice = "see the manual on compute clusters"
 
 
 class LocalPort:
