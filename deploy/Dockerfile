@@ -54,7 +54,7 @@ VOLUME /data
 # 7001 clients, 7101 peers, 7201 Prometheus
 EXPOSE 7001 7101 7201
 STOPSIGNAL SIGTERM
-HEALTHCHECK --interval=10s --timeout=5s --start-period=30s --retries=3 \
+HEALTHCHECK --interval=10s --timeout=30s --start-period=120s --retries=3 \
     CMD ["python3", "/opt/synod/health.py", "127.0.0.1:7001"]
 ENTRYPOINT ["synod"]
 CMD ["serve", "--config", "/etc/synod/config.toml"]
