@@ -32,10 +32,13 @@ COMMANDS = {
 
 FEATURES = {
     "deploy.certificates:CertificateAuthority": ("certs", "security"),
+    "replica.console.artifacts.s3:": ("data", "datasets"),
     "replica.dask_pool:DaskPool": ("dask", "many-hosts"),
     "replica.datasets.content.data:Data": ("data", "datasets"),
     "replica.datasets.content.file_store:_put": ("data", "datasets"),
     "replica.gateways.etcd.http1:": ("etcd", "etcd"),
+    "replica.metadata.rendering.run_frame:to_run_frame": ("data", "tracking"),
+    "replica.metadata.transfer.mlflow.postgresql:": ("postgresql", "import"),
     "replica.metadata.transfer.parquet:": ("data", "import"),
 }
 """The same for code that only an option or a kind of input reaches."""
