@@ -422,6 +422,11 @@ def write_meta(store: Store, *, revision: int) -> None:
     store.put(META, _META_KEY, _encode(_Meta(FORMAT, 0, revision, revision, revision)))
 
 
+def has_meta(reader: Reader) -> bool:
+    """Return whether ``reader`` holds a state of this machine, and not an empty or a per-object one."""
+    return reader.get(META, _META_KEY) is not None
+
+
 def digest_of(reader: Reader, *, between: Callable[[], None] | None = None) -> Digest:
     """Return `StateMachine.digest` of the committed state in ``reader``. Raises `CorruptState`."""
     # Neither loading nor the digest writes, so a reader is enough.

@@ -19,9 +19,9 @@ import msgspec
 from replica.consensus.interface import Frontier
 from replica.driver.manifest import META_TABLE, SnapshotManifest
 from replica.file_locks import LocksUnsupported, lock
-from replica.kv.layout import CHANGES, CorruptState
+from replica.kv.layout import CorruptState
 from replica.kv.long_keys import LongKeyReader
-from replica.kv.machine import StateMachine
+from replica.kv.machine import StateMachine, has_meta
 from replica.kv.store import Store
 from replica.ownership.directory_lock import OWNER_FILE, DirectoryOwned, stale_record
 from replica.storage.snapshots.format import SnapshotReader
@@ -272,7 +272,7 @@ def _inspect_state(path: Path) -> StateFindings:
 
 def _read_state(found: StateFindings, view: StackView) -> None:
     found.tables = {table: view.count(table) for table in view.tables()}
-    if CHANGES in found.tables:  # total order only: a per-object state has no global position or revision
+    if has_meta(view):  # a per-object state has no global position or revision
         machine = StateMachine(cast("Store", LongKeyReader(view)))  # loading writes nothing
         found.applied, found.revision, found.compacted = machine.applied, machine.revision, machine.compacted
         found.sessions, found.leases = len(machine.sessions), len(machine.leases)

@@ -15,6 +15,7 @@ from deploy.restore_cli import restore_cluster
 from replica.cli import main
 from replica.client import connect
 from tests.support.load import IncrementClient
+from tests.support.trainings import wait_until
 
 TWO_LOOKS = ("--json", "--count", "2", "--interval", "0.5")
 
@@ -36,6 +37,15 @@ def synod(*arguments: str, status: int = 0) -> Any:
     return json.loads(done.stdout) if done.stdout.startswith("{") else done.output
 
 
+def top_shows_load(endpoints: str) -> bool:
+    rows = json.loads(synod("top", "--endpoints", endpoints, *TWO_LOOKS).splitlines()[1])
+    return (
+        [row["replica"] for row in rows] == [1, 2, 3]
+        and any(row["writes_per_s"] for row in rows)
+        and sum(row["role"] == "leader" for row in rows) == 1
+    )
+
+
 @pytest.mark.timeout(300)
 @pytest.mark.heavy
 def test_a_backup_under_load_is_restored_with_the_same_keys_and_revisions(cluster: Cluster, tmp_path: Path) -> None:
@@ -50,12 +60,9 @@ def test_a_backup_under_load_is_restored_with_the_same_keys_and_revisions(cluste
             store.put("held", "by a lease", lease=lease.id)
             taken = synod("backup", str(tmp_path / "backup"), "--endpoints", endpoints, "--json")
             store.delete("runs/00009")
-            looks = [json.loads(line) for line in synod("top", "--endpoints", endpoints, *TWO_LOOKS).splitlines()]
+            wait_until(lambda: top_shows_load(endpoints), "`synod top` shows writes and one leader")
         client.wait_acknowledged(client.acknowledged + 100)
         client.finish()
-    assert [look["replica"] for look in looks[1]] == [1, 2, 3]
-    assert max(look["writes_per_s"] for look in looks[1]) > 0
-    assert sum(look["role"] == "leader" for look in looks[1]) == 1
     assert synod("backup", str(tmp_path / "backup"), "--verify", "--json") == taken
 
     elsewhere = restore_cluster(
@@ -79,6 +86,7 @@ def test_a_backup_under_load_is_restored_with_the_same_keys_and_revisions(cluste
         )
         with connect(there) as store:
             assert store.put("runs/00009", "goes on").revision == taken["revision"] + 1001
+        wait_until(lambda: elsewhere.status()[0].revision == taken["revision"] + 1001, "replica 1 applies the put")
         assert synod("inspect", str(elsewhere.folder / "replica-1" / "data"), status=2).startswith("Error")
     finally:
         elsewhere.down()
@@ -121,3 +129,15 @@ def test_inspect_reports_damage_per_component_and_changes_nothing(tmp_path: Path
     assert len(told["problems"]) == 1
     assert told["problems"][0].startswith("log: ")
     assert told["state"]["revision"] == 200
+
+
+def test_inspect_reports_the_revision_of_a_restored_store_before_its_first_write(tmp_path: Path) -> None:
+    original, restored, backup = f"file:{tmp_path}/original", f"file:{tmp_path}/restored", str(tmp_path / "backup")
+    with connect(original) as store:
+        revision = store.put("key", "value").revision
+    synod("backup", backup, "--endpoints", original)
+    synod("restore", backup, "--endpoints", restored, "--revision-gap", "1000")
+    with connect(restored) as store:
+        assert store.get("key").value == b"value"
+    state = synod("inspect", str(tmp_path / "restored"), "--json")["state"]
+    assert (state["revision"], state["compacted"]) == (revision + 1000, revision + 1000)
