@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import threading
 import weakref
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import Future as ThreadFuture
+from contextlib import suppress
 from typing import Any, Final, Protocol, TypeVar
 
 from replica.client.arguments import as_optional_timeout
@@ -28,6 +29,7 @@ class LoopThread:
     def __init__(self, url: str, options: Options, opener: PortFactory) -> None:
         self.store = AsyncStore(url, options, opener=opener)
         self.loop = asyncio.new_event_loop()
+        self._stopping = False
         self.thread = threading.Thread(target=self._run, name="synod-client", daemon=True)
         self.thread.start()
 
@@ -52,12 +54,24 @@ class LoopThread:
         async def run() -> R:
             return await start()
 
-        future: ThreadFuture[R] = asyncio.run_coroutine_threadsafe(run(), self.loop)
+        future = self._submit(run())
         try:
             return future.result()
         except BaseException:
             future.cancel()
             raise
+
+    def _submit(self, coroutine: Coroutine[Any, Any, R]) -> ThreadFuture[R]:
+        """Schedule ``coroutine``, or raise `Closed`. It takes no lock, which a signal handler could wait for."""
+        with suppress(RuntimeError):  # the loop is closed
+            future = asyncio.run_coroutine_threadsafe(coroutine, self.loop)
+            if not self._stopping:
+                return future
+            self.thread.join()
+            if future.done():
+                return future
+        coroutine.close()
+        raise Closed("the store is closed")
 
     def stop(self) -> None:
         """Close the store and end the thread. May be called more than once."""
@@ -65,13 +79,17 @@ class LoopThread:
             return
         if threading.current_thread() is self.thread:
             # Garbage-collected on its own thread, which cannot wait for the session to close.
-            self.loop.call_soon(self.loop.stop)
+            self._stop_loop()
             return
         try:
             self.call(self.store.close)
         finally:
-            self.loop.call_soon_threadsafe(self.loop.stop)
+            self._stop_loop()
             self.thread.join(JOIN_TIMEOUT_S)
+
+    def _stop_loop(self) -> None:
+        self._stopping = True
+        self.loop.call_soon_threadsafe(self.loop.stop)
 
 
 class StoreRunner:

@@ -366,3 +366,11 @@ def test_a_store_left_open_in_a_closed_loop_is_collected_silently(server, caplog
 def test_methods_can_be_handed_to_a_pool_of_processes(store):
     for method in (type(store).put, type(store).get, type(store).status):
         assert pickle.loads(pickle.dumps(method)) is method
+
+
+def test_a_call_that_loses_the_race_with_close_raises_closed() -> None:
+    store = connect("memory:")
+    thread = store._runner.start()
+    store.close()
+    with pytest.raises(Closed):
+        thread.call(lambda: thread.store.get("key"))
