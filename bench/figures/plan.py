@@ -64,11 +64,11 @@ PLAN: Final = (
     ),
     Measurement(
         "calibration",
-        60,
+        100,
         f"synod model calibrate --passes 2 {_MODELLED} --out DIR/calibration.json",
         "--passes 1 --seconds 0.1",
     ),
-    Measurement("regions", 130, _suite("wan", "wan5") + " --repetitions 1 --seconds 8", "--scale 0.3 --seconds 2"),
+    Measurement("regions", 175, _suite("wan", "wan5") + " --repetitions 1 --seconds 8", "--scale 0.3 --seconds 2"),
     _advice("team", "wan3", "multipaxos", "bodega", "mencius"),
     _advice("serving", "wan3", "multipaxos", "bodega"),
     _advice("team", "offices", "multipaxos", "bodega", users=12),  # enough samples of the rare calls

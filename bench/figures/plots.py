@@ -20,6 +20,7 @@ def headline(saved: Saved) -> bytes:
         ("MLflow", "mlflow server, one worker, on PostgreSQL", GREY, 0.2),
     )
     with figure(8, 4.4) as (fig, grid):
+        fig.set_layout_engine("constrained", w_pad=0.2, h_pad=0.1)
         axes = grid[0][0]
         for side, label, colour, offset in series:
             shares = [100 * sides[side]["median_ms"] / sides["MLflow"]["median_ms"] for sides in cases.values()]
@@ -27,7 +28,7 @@ def headline(saved: Saved) -> bytes:
             axes.bar_label(bars, [f"{number(sides[side]['median_ms'])} ms" for sides in cases.values()], padding=3)
         axes.set_yticks(range(len(cases)), [case if case.startswith("log_") else f"search: {case}" for case in cases])
         axes.invert_yaxis()
-        axes.margins(x=0.12, y=0.02)
+        axes.margins(x=0.15, y=0.02)
         axes.grid(visible=False)
         axes.set_xlabel("median time of a repeated call, % of MLflow's (shorter is better)")
         fig.suptitle(f"MLflow's own client, on a store of {saved.output['runs']:,} runs", fontweight="bold")

@@ -23,7 +23,7 @@ from bench.figures.saved import RECORD, RESULTS, Record
 from bench.results import timestamp
 from replica.children import python_command
 
-TIMEOUT_FACTOR: Final = 3
+TIMEOUT_FACTOR: Final = 5
 """A measurement is interrupted after this multiple of its estimate."""
 
 TRIAL_TIMEOUT_S: Final = 900

@@ -44,7 +44,7 @@ def _peak(points: list[PointView]) -> str:
 
 def _latency_table(view: ExperimentView) -> Table:
     calls = sorted(view.calls, key=lambda call: call not in HEADLINE_CALLS)[: len(HEADLINE_CALLS)]
-    grid = Table("  clients in", "target", box=None, padding=(0, 1, 0, 0), header_style="dim")
+    grid = Table("  region", "target", box=None, padding=(0, 1, 0, 0), header_style="dim")
     for name in (*calls, "overall"):
         grid.add_column(literal_text(name), justify="right")
     for region in view.region_names or [""]:

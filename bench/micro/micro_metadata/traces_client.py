@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import importlib
 import json
+import os
 import random
 import sys
 import time
@@ -37,6 +38,7 @@ def export_request(first: int) -> bytes:
 
 
 def main() -> None:
+    os.environ["MLFLOW_ENABLE_ASYNC_TRACE_LOGGING"] = "false"  # flushing its queue waits for a poll of one second
     mlflow, session = importlib.import_module("mlflow"), importlib.import_module("requests").Session()
     exported = Counter[str]()
 
@@ -45,7 +47,6 @@ def main() -> None:
             for span in (root, leaf):
                 span.set_inputs(TEXT)
                 span.set_outputs(TEXT)
-        mlflow.flush_trace_async_logging()
 
     def prepare(url: str, call: str, arguments: dict[str, Any]) -> Callable[[], Any]:
         if call == "export":
