@@ -18,6 +18,7 @@ from replica.cli import main
 from replica.client import connect
 from replica.kv.layout import HISTORY, prefix_of
 from replica.storage.recovery import open_storage
+from tests.support.clusters import wait_caught_up
 from tests.support.marks import slow
 
 TIMEOUT_S = 60.0
@@ -56,6 +57,7 @@ def fill(cluster: Cluster) -> None:
     with connect(",".join(cluster.endpoints)) as store:
         for number in range(200):
             store.put(f"key/{number:03}", value_of(number))
+    wait_caught_up(cluster)
 
 
 def data_of(cluster: Cluster, replica: int) -> Path:
@@ -140,7 +142,7 @@ def test_a_value_corrupted_on_disk_is_not_served(cluster: Cluster, layered: bool
             cluster.start(victim)
     else:
         cluster.start(victim)
-        cluster.wait_ready()
+        wait_caught_up(cluster)
         with connect(endpoint, consistency="stale") as store:
             assert store.get("key/117").value == value_of(117)
 
@@ -184,7 +186,7 @@ def test_a_replica_rebuilds_a_truncated_state_at_startup(cluster: Cluster, share
     else:
         os.truncate(top, int(top.stat().st_size * share))
     cluster.start(victim)
-    cluster.wait_ready()
+    wait_caught_up(cluster)
     with connect(cluster.layout.replica(victim).client, consistency="stale") as store:
         assert store.get("key/117").value == value_of(117)
     log = (data_of(cluster, victim).parent / "log").read_text()

@@ -5,6 +5,7 @@ import pytest
 from deploy import Cluster
 from replica.client import connect
 from replica.metadata import Metadata
+from tests.support.clusters import wait_for_leader
 from tests.unit.datasets.detection.tables import labelled, orders, with_errors
 
 pytest.importorskip("pyarrow", reason="the extra `data` is not installed")
@@ -23,8 +24,7 @@ def cluster(tmp_path, monkeypatch):
 
 
 def kill_leader(cluster):
-    leader = cluster.leader()
-    assert leader is not None
+    leader = wait_for_leader(cluster)
     cluster.kill(leader)
     return leader
 

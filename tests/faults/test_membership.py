@@ -13,7 +13,9 @@ from bench.load.increments import audit
 from deploy import Cluster, admin
 from replica.client import connect_async
 from replica.verification import Verdict, check
+from tests.faults.test_kill import digests_at_one_position
 from tests.faults.test_kill_keyed import KEYS, Load
+from tests.support.clusters import wait_for_all
 from tests.support.load import IncrementClient
 
 WORKERS = 4
@@ -74,9 +76,9 @@ def test_replacing_the_initial_members_one_by_one_loses_nothing(cluster: Cluster
         outcome = client.finish()
     members = {replica.replica for replica in cluster.layout.replicas}
     assert members == set(range(founders + 1, founders + 4))
-    for status in cluster.wait_ready():
-        assert status.epoch == 1 + 2 * founders
-        reply = admin.status(status.client)
+    wait_for_all(cluster, lambda status: status.epoch == 1 + 2 * founders, "the last epoch")
+    for endpoint in cluster.endpoints:
+        reply = admin.status(endpoint)
         assert {member.replica for member in reply.members} == members
 
     report = check(load.recorder.history())
@@ -88,8 +90,7 @@ def test_replacing_the_initial_members_one_by_one_loses_nothing(cluster: Cluster
             assert found.clean, found
 
     asyncio.run(read_back())
-    frontier = max(status.applied for status in cluster.wait_ready())
-    assert len({admin.digest(endpoint, frontier).digest for endpoint in cluster.endpoints}) == 1
+    assert len(set(digests_at_one_position(cluster))) == 1
 
 
 @pytest.mark.parametrize("protocol", slow("epaxos", "wpaxos", "vpaxos", "wankeeper"))

@@ -12,6 +12,7 @@ import pytest
 from bench.load.increments import Audit, Outcome, audit
 from deploy import Cluster, ClusterError, admin
 from replica.client import connect_async
+from tests.faults.test_kill import digests_at_one_position
 from tests.support.load import IncrementClient
 
 
@@ -39,8 +40,7 @@ def verify(cluster: Cluster, outcome: Outcome) -> None:
 
     found = asyncio.run(read_back())
     assert found.clean, found
-    frontier = max(status.applied for status in cluster.wait_ready())
-    assert len({admin.digest(endpoint, frontier).digest for endpoint in cluster.endpoints}) == 1
+    assert len(set(digests_at_one_position(cluster))) == 1
 
 
 @pytest.mark.timeout(300)

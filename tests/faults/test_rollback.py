@@ -18,6 +18,8 @@ from deploy import Cluster, ClusterError, admin
 from deploy.top import counters_of
 from replica.client import connect
 from replica.consensus.registry import find_protocol
+from tests.support.clusters import wait_caught_up, wait_for_leader
+from tests.support.trainings import wait_until
 
 WRITES = 20
 
@@ -80,8 +82,9 @@ def has(cluster: Cluster, name: str) -> bool:
 def test_a_rolled_back_disk_is_rejected_permanently_and_nothing_is_lost(
     cluster: Cluster, case: Case, tmp_path: Path
 ) -> None:
-    victim = (cluster.leader() if case.leader else None) or 3
+    victim = wait_for_leader(cluster) if case.leader else 3
     observer, other = [replica.replica for replica in cluster.layout.replicas if replica.replica != victim]
+    endpoint = cluster.layout.replica(observer).client
     copy = tmp_path / "copy"
 
     write(cluster, "first")
@@ -91,6 +94,10 @@ def test_a_rolled_back_disk_is_rejected_permanently_and_nothing_is_lost(
     if not case.running:
         cluster.start(victim)
     write(cluster, "second")
+    if case.running:
+        # A quorum need not include both. The victim's probes tell the observer how far its disk has advanced.
+        wait_caught_up(cluster)
+        wait_until(lambda: admin.measure_links(cluster.layout.replica(victim).client).get(observer), "a probe's echo")
     cluster.stop(observer)
     write(cluster, "third")  # reaches only `victim` and `other`
     cluster.stop(other)
@@ -112,13 +119,12 @@ def test_a_rolled_back_disk_is_rejected_permanently_and_nothing_is_lost(
     assert has(cluster, "third")
     status = next(status for status in cluster.status() if status.replica == victim)
     assert "rolled back to an older copy: replace it" in status.problem
-    endpoint = cluster.layout.replica(observer).client
     assert counters_of(admin.metrics(endpoint))["synod_members_to_replace"] == 1
 
     if find_protocol(case.protocol).capabilities.reconfiguration:
         cluster.replace(victim)
         assert all(status.ready for status in cluster.wait_ready())
-        assert counters_of(admin.metrics(endpoint))["synod_members_to_replace"] == 0
+        wait_until(lambda: counters_of(admin.metrics(endpoint))["synod_members_to_replace"] == 0, "the alarm ends")
         write(cluster, "fourth")
         assert has(cluster, "third")
 

@@ -197,7 +197,7 @@ async def test_a_file_store_serves_its_history_after_reopening(tmp_path):
 
 
 async def test_a_lease_is_renewed_in_the_background_until_it_is_revoked(store):
-    async with store.lease(1.5) as lease:
+    async with store.lease(3) as lease:
         await store.put("a", "", lease=lease.id)
         renewal = (await store.describe_lease(lease.id)).renewal
 
@@ -205,9 +205,9 @@ async def test_a_lease_is_renewed_in_the_background_until_it_is_revoked(store):
             while (await store.describe_lease(lease.id)).renewal < renewal + 3:  # noqa: ASYNC110 - there is no event to wait for
                 await asyncio.sleep(0.05)
         described = await store.describe_lease(lease.id, names=True)
-        assert (described.names, described.ttl_ms, lease.held) == ((b"a",), 1500, True)
+        assert (described.names, described.ttl_ms, lease.held) == ((b"a",), 3000, True)
         assert described.remaining_ms is not None
-        assert 0 < described.remaining_ms <= 1500
+        assert 0 < described.remaining_ms <= 3000
         assert [each.lease for each in await store.leases()] == [lease.id]
     assert await store.get("a") is None
     with pytest.raises(LeaseLost):

@@ -15,6 +15,7 @@ from deploy import Cluster, ClusterError, admin
 from deploy.layout import save
 from replica.cli import main
 from replica.client import connect
+from tests.support.peers import BUSY_MACHINE_TIMEOUTS
 
 
 def synod(*arguments: str) -> Result:
@@ -37,7 +38,9 @@ def folder(tmp_path: Path) -> Iterator[str]:
 
 @pytest.mark.timeout(300)
 def test_a_cluster_survives_all_lifecycle_commands(folder: str) -> None:
-    done("cluster", "up", "--folder", folder, "--base-port", "0")
+    # An unplanned election would fail `kill leader`, `restart leader` and `status`, which do not wait.
+    options = (f"--option={name}={value}" for name, value in BUSY_MACHINE_TIMEOUTS.items())
+    done("cluster", "up", "--folder", folder, "--base-port", "0", *options)
     endpoints = ",".join(Cluster.open(folder).endpoints)
     done("put", "--endpoints", endpoints, "message", "hello")
 
@@ -45,7 +48,7 @@ def test_a_cluster_survives_all_lifecycle_commands(folder: str) -> None:
     status = synod("cluster", "status", "--folder", folder, "--json")
     assert status.exit_code == 3
     assert [row["running"] for row in json.loads(status.output)].count(False) == 1
-    assert done("get", "--endpoints", endpoints, "message").strip() == "hello"
+    assert done("get", "--endpoints", endpoints, "--timeout", "60", "message").strip() == "hello"
 
     done("cluster", "up", "--folder", folder)
     assert all(row["ready"] for row in json.loads(done("cluster", "status", "--folder", folder, "--json")))

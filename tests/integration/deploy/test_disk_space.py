@@ -83,7 +83,7 @@ def test_a_replica_accepts_writes_again_after_its_disk_is_freed(small_disk: Path
             keys = fill(store, small_disk)
             for number in range(keys):
                 once_accepted(store.delete, f"k{number:05d}")
-            once_accepted(store.compact, store.status()[0].revision)
+            once_accepted(store.compact, store.status(timeout_s=TIMEOUT_S)[0].revision)
             deadline = time.monotonic() + TIMEOUT_S
             while not writes_again(store) or free_mib(small_disk) < 0.8 * DISK_MIB:
                 assert time.monotonic() < deadline, f"{free_mib(small_disk)} MiB are free"
@@ -106,8 +106,7 @@ def test_defrag_frees_disk_space_at_once(tmp_path: Path) -> None:
                 store.put(f"k{number:05d}", VALUE)
             for number in range(300):
                 store.delete(f"k{number:05d}")
-            store.put("left", "value")
-            store.compact(store.status()[0].revision)
+            store.compact(store.put("left", "value").revision)
             done = CliRunner().invoke(main, ["defrag", "--endpoints", endpoints])
             assert done.exit_code == 0, done.output
             assert [line.split(":")[0] for line in done.output.splitlines()] == ["replica 1", "replica 2", "replica 3"]

@@ -18,6 +18,7 @@ from deploy.drivers.docker import LABEL, why_no_disk_faults
 from replica.children import python_command
 from replica.cli import main
 from replica.client import SynodError, connect
+from tests.support.clusters import wait_for_leader
 from tests.support.containers import (
     BASE,
     PROJECT,
@@ -50,15 +51,13 @@ def survives(cluster: Cluster) -> None:
     """Write through a leader kill, a restart and a partition, then check that all replicas agree."""
     with connect(",".join(cluster.endpoints), timeout_s=60.0) as store:
         store.put("before", "1")
-        killed = cluster.leader()
-        assert killed is not None
+        killed = wait_for_leader(cluster)
         cluster.kill(killed)
         with pytest.raises(ClusterError, match="not running"):
             cluster.kill(killed)
         store.put("without one", "2")
         cluster.start(killed)
-        leader = cluster.leader()
-        assert leader is not None
+        leader = wait_for_leader(cluster)
         cluster.partition([[leader], [each.replica for each in cluster.layout.replicas if each.replica != leader]])
         store.put("across a cut", "3")
         cluster.heal()

@@ -14,6 +14,7 @@ from deploy import Cluster, ClusterError, admin
 from deploy.health import serving
 from replica.cli import main
 from replica.client import connect
+from tests.support.clusters import wait_for_leader
 from tests.support.marks import slow
 
 
@@ -76,8 +77,7 @@ def test_a_live_member_is_replaced_with_the_maximum_number_of_replicas_down(
 @pytest.mark.timeout(240)
 def test_a_change_that_would_lose_the_election_quorum_is_rejected(clusters: Clusters) -> None:
     cluster = clusters.up(protocol="fpaxos", options={"q1": 3, "q2": 1})
-    leader = cluster.leader()
-    assert leader is not None
+    leader = wait_for_leader(cluster)
     down, live = (replica for replica in (1, 2, 3) if replica != leader)
     cluster.kill(down)
     with pytest.raises(ClusterError, match=f"bring replica {down} up first.*nothing was changed"):

@@ -19,7 +19,7 @@ from deploy.members import Members
 from replica.cli import main
 from replica.client import connect
 from replica.wire.v1 import admin_pb2
-from tests.support.nodes import free_addresses
+from tests.support.nodes import LONG_ELECTION_TIMEOUTS, free_addresses
 
 TIMEOUT_S = 60.0
 
@@ -55,6 +55,7 @@ class ManualCluster:
                     *(sys.executable, "-m", "replica.cli", "serve", how, "--cluster", "by-hand", "--members", members),
                     *("--replica", str(replica), "--data", str(self.folder / f"data-{replica}")),
                     *("--set", f"listen.peer={peer}", "--set", f"listen.client={client}", "--set", "log.format=json"),
+                    *("--set", f"protocol.options={LONG_ELECTION_TIMEOUTS}"),
                 ],
                 stdout=subprocess.DEVNULL,
                 stderr=log,
@@ -75,6 +76,8 @@ def manual(tmp_path: Path) -> Iterator[ManualCluster]:
     try:
         for replica in found.at:
             found.start(replica, "--bootstrap")
+        for _, client in found.at.values():
+            Members([client]).wait_ready(client, TIMEOUT_S)
         yield found
     finally:
         for process in found.processes.values():

@@ -6,13 +6,14 @@ import shutil
 import subprocess
 import sys
 import tomllib
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 import tomli_w
 
 from deploy.certificates import CertificateAuthority
-from replica.client import connect_async
+from replica.client import MaybeCommitted, connect_async
 from replica.client.errors import PermissionDenied, Unauthenticated
 from tests.support.containers import PROJECT, namespaces_skip_reason
 from tests.support.docs import shell_blocks
@@ -106,7 +107,8 @@ async def fill(site):
             await store.auth.grant_role(user, user)
         await store.auth.grant_permission("ann", "read", prefix="runs/")
         token = await store.auth.create_token("operator", "admin")
-        await store.auth.enable()
+        with suppress(MaybeCommitted):  # an anonymous retry, after a stall, is denied
+            await store.auth.enable()
     return token
 
 

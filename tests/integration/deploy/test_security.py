@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import stat
 from pathlib import Path
 
@@ -10,6 +9,7 @@ import pytest
 
 from deploy import Cluster
 from tests.integration.deploy.test_commands import done, folder, synod
+from tests.support.trainings import wait_until
 
 pytest.importorskip("cryptography")
 
@@ -103,7 +103,7 @@ def test_a_cluster_with_tls_serves_those_with_a_certificate_and_refuses_others(f
     assert synod("get", "--endpoints", endpoints, "--timeout", "2", *shown, *foreign, "message").exit_code != 0
     # A replica added later gets a certificate too.
     assert "replica 4 is a member" in done("member", "add", "--folder", folder, "--timeout", "120")
-    assert all(row["ready"] for row in json.loads(done("cluster", "status", "--folder", folder, "--json")))
+    wait_until(lambda: synod("cluster", "status", "--folder", folder).exit_code == 0, "all replicas are ready")
 
 
 def test_tls_where_replicas_would_not_see_the_certificates_is_refused(folder: str) -> None:

@@ -18,6 +18,7 @@ from deploy.certificates import CertificateAuthority
 from deploy.cluster import Cluster
 from replica.rpc import Channel, RpcError, TlsFiles
 from replica.wire.etcd import rpc_pb2 as pb
+from tests.support.clusters import wait_for_all, wait_for_leader
 from tests.support.etcd import call, running_etcd
 from tests.support.etcd_auth import READWRITE, UsersClient
 from tests.support.kubernetes import CONFIG_MAPS, TIMEOUT_S, config_map, control_plane, needs_kubernetes, wait_for
@@ -308,9 +309,9 @@ async def test_kubernetes_runs_on_synod(tmp_path, protocol, switch_to):
             await check_storage(kube)
             if switch_to:
                 await check_failover(kube, lambda: cluster.switch_protocol(switch_to), "switch")
-                assert {each.protocol for each in await asyncio.to_thread(cluster.wait_ready)} == {switch_to}
+                await asyncio.to_thread(wait_for_all, cluster, lambda each: each.protocol == switch_to, "the switch")
             assert not unexpected_errors(kube, EXPECTED_ERRORS)  # a switch causes none
-            await check_failover(kube, lambda: cluster.kill(cluster.leader()))
+            await check_failover(kube, lambda: cluster.kill(wait_for_leader(cluster)))
             survivor = next(each.client for each in await asyncio.to_thread(cluster.status) if each.running)
             access = cluster.access
             operator = TlsFiles(authority=access.authority, certificate=access.certificate, key=access.key)

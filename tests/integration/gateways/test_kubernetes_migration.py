@@ -86,8 +86,12 @@ async def test_a_cluster_moves_to_synod_and_back_under_a_running_controller_mana
 
         before = await kube.get(CONFIG_MAPS)
         await kube.stop("apiserver")
-        async with new_etcd(tmp_path / "second", await save_snapshot(endpoints[1], tmp_path / "back.db")) as second:
-            assert await dump(second) == await dump(endpoints[2])
+        expected = None
+        while (current := await dump(endpoints[2])) != expected:  # the API server's lease expires at any time now
+            expected = current
+            snapshot = await save_snapshot(endpoints[1], tmp_path / f"back-{current[0]}.db")
+        async with new_etcd(tmp_path / "second", snapshot) as second:
+            assert await dump(second) == expected
             await kube.start([second])
             await check_after_move(kube, before, "etcd")
             await scale_to(kube, 4)

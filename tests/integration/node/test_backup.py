@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from contextlib import suppress
 from functools import partial
 from importlib.metadata import entry_points
 from pathlib import Path
@@ -14,7 +15,7 @@ from replica.backup.offline import back_up_directory
 from replica.backup.restore import restore_replica
 from replica.backup.summary import requires_login
 from replica.cli import main
-from replica.client import connect_async
+from replica.client import MaybeCommitted, connect_async
 from replica.kv.export import Entry
 from replica.kv.history_origin import REVISION_GAP
 from replica.kv.operations import KeyValue
@@ -255,7 +256,8 @@ async def test_a_survivor_gives_its_users_to_an_administrator_only(tmp_path):
             await store.auth.add_role("root")
             await store.auth.grant_role("root", "root")
             tokens = {role: await store.auth.create_token(role, role) for role in ("admin", "write")}
-            await store.auth.enable()
+            with suppress(MaybeCommitted):  # an anonymous retry, after a stall, is denied
+                await store.auth.enable()
         await cluster.converge()
         await cluster.stop(2, 3)
         backup = ("backup", tmp_path / "backup", "--endpoints", url_of(cluster), "--timeout", 0.1)

@@ -295,7 +295,8 @@ def test_a_wall_clock_jump_expires_no_lease_and_does_not_stop_the_replica(config
         with store.lease(60.0) as held:
             store.put("held", "value", lease=held.id)
             for jump in ("86400", "-86400", "0"):
-                offset.write_text(jump)
+                (tmp_path / "next").write_text(jump)
+                (tmp_path / "next").replace(offset)  # atomically, or the replica could read an empty file
                 store.put("key", jump)
                 item = store.get("held")
                 assert item is not None
