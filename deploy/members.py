@@ -139,6 +139,8 @@ class Members:
 
     def change(self, request: admin_pb2.ReplaceMemberRequest, timeout_s: float) -> None:
         """Commit a membership change, in two steps if necessary. Raises `ChangeRejected` or `ChangeInDoubt`."""
+        from replica.consensus.interface import Reason
+
         deadline = time.monotonic() + timeout_s
         in_doubt = False
         problem = "no replica leads at the moment"
@@ -166,10 +168,12 @@ class Members:
             except admin.AdminError as error:
                 problem = str(error)
                 in_doubt = in_doubt or error.unreachable
-                if not in_doubt:
+                # Only the message tells an election from a change that no leader would accept.
+                deposed = f"was not changed: {Reason.NOT_LEADER}" in problem
+                if not (in_doubt or deposed):
                     raise ChangeRejected(problem) from None
             if time.monotonic() > deadline:
-                raise ChangeInDoubt(problem)
+                raise (ChangeInDoubt if in_doubt else ChangeRejected)(problem)
             time.sleep(POLL_S)
 
     def switch_protocol(

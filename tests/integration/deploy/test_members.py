@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +15,7 @@ from deploy import Cluster, ClusterError, admin
 from deploy.health import serving
 from replica.cli import main
 from replica.client import connect
-from tests.support.clusters import wait_for_leader
+from tests.support.clusters import wait_for_all, wait_for_leader
 from tests.support.marks import slow
 
 
@@ -248,3 +249,23 @@ def test_a_replica_that_was_down_while_all_others_were_replaced_finds_them(clust
     cluster.start(3)
     cluster.stop(4)
     assert read(cluster) == "after"
+
+
+@pytest.mark.heavy
+@pytest.mark.timeout(240)
+def test_a_change_follows_a_new_leader(clusters: Clusters, monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = clusters.up()
+    replace_member, deposed = admin.replace_member, []
+
+    def depose_first(address, request, **options):
+        if not deposed:
+            deposed.append(admin.status(address).replica)
+            with suppress(admin.AdminError):  # an unplanned election will do too
+                admin.transfer_leadership(address, 0)
+            wait_for_leader(cluster)
+        return replace_member(address, request, **options)
+
+    monkeypatch.setattr(admin, "replace_member", depose_first)
+    assert cluster.add() == 4
+    assert deposed
+    wait_for_all(cluster, lambda status: status.epoch == 2, "the epoch with four members")
