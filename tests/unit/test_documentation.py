@@ -121,7 +121,7 @@ def module_error(module, words):
         found = None
     if found is None or found.origin is None:
         return f"no module {module}"
-    source = sources(Path(found.origin))
+    source = sources(Path(found.origin)).replace("/--", '"--')  # Click declares "--flag/--no-flag"
     asked = [word.partition("=")[0] for word in words if word.startswith("--")]
     return next((f"{module} has no {name}" for name in asked if f'"{name}' not in source), None)
 

@@ -13,12 +13,15 @@ from deploy import Cluster, admin
 from deploy.topology import load_topology
 from replica.client import connect_async
 from tests.support.nodes import eventually
+from tests.support.peers import BUSY_MACHINE_TIMEOUTS
 
 
 @pytest.mark.timeout(240)
 async def test_a_wan_run_measures_its_network_kills_its_leader_and_attributes_latency(tmp_path: Path):
     topology = load_topology("wan3")
-    cluster = await asyncio.to_thread(Cluster.create, tmp_path / "c", topology="wan3", base_port=0)
+    cluster = await asyncio.to_thread(
+        Cluster.create, tmp_path / "c", topology="wan3", base_port=0, options=BUSY_MACHINE_TIMEOUTS
+    )
     try:
         await asyncio.to_thread(cluster.up)
         shaper = Shaper(cluster)
