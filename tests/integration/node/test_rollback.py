@@ -21,6 +21,7 @@ async def test_a_restarted_peer_still_detects_a_rolled_back_directory(tmp_path):
             await session.put(b"key", b"before")
             shutil.copytree(tmp_path / f"replica-{victim}", tmp_path / "copy")
             await session.put(b"key", b"after")
+            await cluster.converge()  # the quorum may not have included the victim
             applied = followers[0].disk.storage.log.last_promise
         # Followers exchange only their disk progress, and persist it within about a second.
         await eventually(

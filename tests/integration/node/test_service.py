@@ -96,12 +96,12 @@ async def test_a_follower_names_the_leader_and_says_that_nothing_was_proposed(cl
         async with await attach(follower, session=name) as session:
             assert session.welcome.leader_address == address
             with pytest.raises(RequestRejected) as refused:
-                await session.put(b"key", b"value")
+                await session.put(b"refused", b"value")
             assert (refused.value.code, refused.value.definite) == (wire.Code.NOT_LEADER, True)
             with pytest.raises(RequestRejected) as refused:
                 await session.get(b"key")
             assert refused.value.code == wire.Code.NOT_LEADER
-            assert await session.get(b"key", wire.Consistency.STALE) is None
+            assert await session.get(b"refused", wire.Consistency.STALE) is None
 
 
 async def test_a_read_through_the_log_is_answered_like_any_other(cluster):

@@ -107,6 +107,7 @@ async def test_a_deadline_reaches_the_handler(pair):
 
 @with_each_pair
 async def test_a_call_ends_at_its_deadline_on_both_sides(pair):
+    await pair.channel.unary_unary(path("Echo"))(b"")  # connecting must not use up the deadline
     with pytest.raises(Exception) as caught:  # noqa: PT011
         await pair.channel.unary_unary(path("Hang"))(b"", timeout=0.2)
     assert code_of(caught.value) == grpc.StatusCode.DEADLINE_EXCEEDED.value[0]
