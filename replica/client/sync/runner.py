@@ -23,6 +23,14 @@ JOIN_TIMEOUT_S: Final = 10.0
 """How long `close` waits for the thread after stopping its event loop."""
 
 
+async def _cancel_other_tasks() -> None:
+    """End the loop's tasks. The calls queued before this one run first, and raise `Closed` or deliver their results."""
+    tasks = asyncio.all_tasks() - {asyncio.current_task()}
+    for task in tasks:
+        task.cancel()
+    await asyncio.gather(*tasks, return_exceptions=True)
+
+
 class LoopThread:
     """An event loop in a daemon thread, with the store that runs on it."""
 
@@ -37,12 +45,7 @@ class LoopThread:
         asyncio.set_event_loop(self.loop)
         try:
             self.loop.run_forever()
-            # Cancel the remaining tasks, as asyncio.run does.
-            left = asyncio.all_tasks(self.loop)
-            for task in left:
-                task.cancel()
-            if left:
-                self.loop.run_until_complete(asyncio.gather(*left, return_exceptions=True))
+            self.loop.run_until_complete(_cancel_other_tasks())
         finally:
             self.loop.close()
 
@@ -63,15 +66,20 @@ class LoopThread:
 
     def _submit(self, coroutine: Coroutine[Any, Any, R]) -> ThreadFuture[R]:
         """Schedule ``coroutine``, or raise `Closed`. It takes no lock, which a signal handler could wait for."""
-        with suppress(RuntimeError):  # the loop is closed
-            future = asyncio.run_coroutine_threadsafe(coroutine, self.loop)
-            if not self._stopping:
-                return future
-            self.thread.join()
-            if future.done():
-                return future
+        if not self._stopping:
+            with suppress(RuntimeError):  # the loop has closed since
+                future = asyncio.run_coroutine_threadsafe(coroutine, self.loop)
+                if self._was_accepted(future):
+                    return future
         coroutine.close()
         raise Closed("the store is closed")
+
+    def _was_accepted(self, future: ThreadFuture[R]) -> bool:
+        """Return False if the call behind ``future`` was queued too late to run."""
+        if not self._stopping:
+            return True
+        self.thread.join(JOIN_TIMEOUT_S)
+        return future.done() and not future.cancelled()
 
     def stop(self) -> None:
         """Close the store and end the thread. May be called more than once."""
