@@ -19,6 +19,7 @@ from bench.verdicts.agreement import KEYS_READ, Contents, describe_difference, r
 from deploy import Cluster
 from replica.client import connect
 from replica.verification import read_history
+from tests.support.peers import BUSY_MACHINE_TIMEOUTS
 
 TIMEOUT_S = 60.0
 
@@ -118,6 +119,7 @@ def test_the_leader_is_placed_in_the_requested_region(tmp_path, protocol):
     done, directory = short(
         tmp_path / "results",
         *("--protocol", protocol, "--topology", "wan3", "--leader", "california", "--in-flight", "3", "--sample", "1"),
+        *(f"--option={name}={value}" for name, value in BUSY_MACHINE_TIMEOUTS.items()),
     )
     assert done.exit_code == 0, done.output
     (run,) = directory.runs
