@@ -204,6 +204,8 @@ def _measure(
     request: Request, scenario: Scenario, ranking: Ranking, shape: dict[str, str], directory: Path
 ) -> tuple[list[Entry], Sequence[RunResult]]:
     chosen = shortlist(ranking, len(ranking.entries) if request.measure_all else request.top)
+    if not request.measure_all:
+        click.echo("measuring the best candidates, preferring those whose predictions differ (--top)", err=True)
     suite = build_suite(
         scenario,
         [entry.candidate for entry in chosen],
@@ -232,9 +234,9 @@ def _describe_runs(runs: Sequence[RunResult]) -> Iterator[str]:
         why = f" ({networks[0].fallback})" if networks[0].fallback else ""
         yield f"{len(runs)} runs with the {runs[0].deployment.driver} driver; shaping: {networks[0].shaper}{why}."
     if deviating := sum(not network.as_declared for network in networks):
-        yield f"In {deviating} runs the round trips were not as declared."
+        yield f"Round trips deviated from the topology in {deviating} of the runs; report.html marks them."
     if busy := sum(run.cores_of_others > BUSY_CORES for run in runs):
-        yield f"Other programs kept the machine busy in {busy} runs, which adds latency and causes ties."
+        yield f"Other programs kept the machine busy in {busy} of the runs, which adds latency and causes ties."
 
 
 def _print(summary: Summary, page: Path) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import Protocol, Self
 
 from rich.console import Console
@@ -56,6 +57,7 @@ class ProgressDisplay:
             TimeRemainingColumn(),
             console=console,
             transient=True,
+            speed_estimate_period=math.inf,  # a run may take longer than the default of 30 s
             disable=not console.is_terminal,
         )
         self._runs = self._progress.add_task("runs", total=None)
@@ -76,7 +78,8 @@ class ProgressDisplay:
         self._done = done
         self._progress.update(self._runs, total=self._total, completed=done)
         already = f", {done} of them already done" if done else ""
-        self.message(f"{len(plans)} runs{already}; about {left // 60:.0f} min {left % 60:.0f} s to go")
+        slower = ", plus the time to start containers" if any(plan.shape.driver == "docker" for plan in plans) else ""
+        self.message(f"{len(plans)} runs{already}; about {left // 60:.0f} min {left % 60:.0f} s to go{slower}")
 
     def started(self, what: str) -> None:
         self._progress.update(self._runs, description=printable(what))
