@@ -4,8 +4,8 @@ Loopback, scheduling and machine load add to every round trip, and the emulation
 round trips are measured over the links that the run will use:
 
 - *replica to replica*: by the replicas, with probes that share the queues of protocol messages;
-- *client to replica*: from each region on a separate stream, with stale reads of a missing key, which cost one round
-  trip and one main loop iteration. Clients inside the replicas' network run
+- *client to replica*: from each region on a separate stream, with pings, which cost one round trip and one main
+  loop iteration. Clients inside the replicas' network run
   ``python -m bench.runs.networks URL ENDPOINT…`` there.
 
 etcd has no such probes, so its links are measured as TCP handshakes.
@@ -249,7 +249,11 @@ def _ordered(pair: Pair) -> Pair:
 
 
 async def round_trips(port: Port, endpoint: str, samples: int = SAMPLES) -> list[float]:
-    """Return the latencies in ms of ``samples`` sequential stale reads. Raises `StreamLost`."""
+    """Return the latencies in ms of ``samples`` sequential pings. Raises `StreamLost`.
+
+    Earlier releases ignore pings, so a stale read goes along until one is answered. The read alone would not do: a
+    register protocol takes it to a quorum.
+    """
     stream: ClientStream = await port.attach(endpoint, Hello(wire_version=WIRE_VERSION, client="synod-bench-probe"))
     operations = encode_operations([Get(b"\x01probe")])
     result = []
@@ -257,12 +261,15 @@ async def round_trips(port: Port, endpoint: str, samples: int = SAMPLES) -> list
         frame = await stream.receive()
         if frame.rejections:
             raise StreamLost(f"{endpoint}: {frame.rejections[0].message}")
+        answers_pings = False
         for number in range(1, samples + 2):
             read = Read(id=number, count=1, operations=operations, consistency=Consistency.STALE)
             began = time.monotonic()
-            await stream.send(ClientFrame(reads=[read]))
-            while not (await stream.receive()).read_results:
-                pass
+            await stream.send(ClientFrame(ping=True, reads=[] if answers_pings else [read]))
+            while not (frame := await stream.receive()).HasField("pong"):
+                if frame.read_results and not answers_pings:
+                    break
+            answers_pings = frame.HasField("pong")
             result.append(1000 * (time.monotonic() - began))
     finally:
         await stream.close()

@@ -8,8 +8,11 @@ from typing import Any
 import grpc.aio
 import pytest
 
+from bench.runs.networks import round_trips
 from replica.client import AsyncStore, connect_async
 from replica.client.errors import Unsupported
+from replica.client.port import PortOptions
+from replica.client.transport.grpc import GrpcPort
 from replica.kv.objects import ObjectMachine
 from replica.kv.operations import VALUE_BYTES_MAX, Add, Delete, KeyValue, Put, Transaction, Written
 from replica.wire import typed as wire
@@ -250,3 +253,16 @@ async def test_a_transaction_whose_keys_would_overfill_a_peer_message_is_refused
             [done] = await session.run(Transaction((), (*map(Delete, keys[:31]), Put(b"k", bytes(VALUE_BYTES_MAX)))))
             assert done.succeeded
             assert len(await session.run(*map(Delete, keys))) == len(keys)
+
+
+async def test_the_probe_of_a_client_link_does_not_wait_for_a_register_quorum(tmp_path):
+    async with nodes(tmp_path, protocol__name="abd") as cluster:
+        await cluster.start()
+        await ready(cluster)
+        await cluster.stop(2, 3)
+        port = GrpcPort(urls(cluster, 1), PortOptions())
+        try:
+            async with asyncio.timeout(WAIT_TIMEOUT_S):
+                assert len(await round_trips(port, urls(cluster, 1), samples=3)) == 3
+        finally:
+            await port.close()
