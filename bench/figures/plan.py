@@ -44,7 +44,7 @@ def _advice(workload: str, topology: str, *protocols: str, users: int = 3) -> Me
         f"--measure --top {len(protocols)} --seconds 5 --repetitions 2 --survive-regions 0 --driver process "
         f"--users {users} --into DIR --json"
     )
-    return Measurement(f"{workload}-{topology}", 27 * len(protocols), command, "--top 1 --seconds 3")
+    return Measurement(f"{workload}-{topology}", 40 * len(protocols), command, "--top 1 --seconds 3")
 
 
 PLAN: Final = (
@@ -73,7 +73,7 @@ PLAN: Final = (
     _advice("serving", "wan3", "multipaxos", "bodega"),
     _advice("team", "offices", "multipaxos", "bodega", users=12),  # enough samples of the rare calls
     _mlflow("run-table", 130, "runs --runs 10000 --repetitions 2"),
-    _mlflow("traces", 90, "traces --traces 2000 --repetitions 5", "--traces 100"),
+    _mlflow("traces", 50, "traces --traces 2000 --repetitions 5", "--traces 100"),
     Measurement("tls", 50, f"{_MICRO}micro_tls --tokens --seconds 1.5 --repetitions 6 --json", _ONCE),
     Measurement("authorization", 35, f"{_MICRO}micro_auth --json", "--pairs 8"),
     Measurement(
@@ -101,7 +101,7 @@ PLAN: Final = (
     Measurement(
         "lineage", 90, f"{_METADATA} scale --artifacts 50000 --edges 500000 --json", "--artifacts 300 --edges 900"
     ),
-    Measurement("conflicts", 90, _suite(_OWN_SUITE, "conflicts"), _SHORT),
+    Measurement("conflicts", 250, _suite(_OWN_SUITE, "conflicts"), "--scale 0.2"),
     Measurement("migration", 75, _suite(_OWN_SUITE, "migration"), "--seconds 30"),
-    _mlflow("many-runs", 150, "mlflow --runs 50000 --repetitions 3"),
+    _mlflow("many-runs", 230, "mlflow --runs 50000 --repetitions 3"),
 )
