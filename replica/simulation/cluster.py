@@ -81,6 +81,8 @@ class Cluster:
             protocol=spec.name,
             options=plan.options,
         )
+        self._configurations = [self.configuration]
+        """Every configuration that the operator knows of, oldest first."""
         self.oracle = self._create_oracle()
         self._catch_up_draw = self.world.generator("haste")
         self._skip_catch_up = False
@@ -221,6 +223,7 @@ class Cluster:
                 self.world.count("protocol switches")
                 self.world.count(f"protocol switches to {decision.protocol}")
             self.configuration = decision
+            self._configurations.append(decision)
             for client in self.clients:
                 client.read_index = _has_read_index(self.current_spec)
                 client.follower_reads = self.current_spec.capabilities.follower_reads
@@ -249,7 +252,8 @@ class Cluster:
     def may_lose(self, host: Host) -> bool:
         """Return True if no reconfiguration is pending and the other voting members form a quorum.
 
-        A new member counts only once its peers have recorded its disk: until then it depends on all of them.
+        A new member counts only once its peers have recorded its disk: until then it depends on all of them. A decided
+        reconfiguration counts only once one of the others has stored it: until then they need the old quorums too.
         """
         return self.change is None and self._has_quorum_without(host)
 
@@ -259,7 +263,13 @@ class Cluster:
         left = [
             member for member in self.members() if member is not host and member.disk.admitted and not member.doomed
         ]
-        return self.oracle.checker.suffices(self.configuration, {member.replica for member in left})
+        survivors = {member.replica for member in left}
+        reached = max((member.durable_epoch for member in left), default=0)
+        return all(
+            self.oracle.checker.suffices(configuration, survivors.intersection(configuration.replicas))
+            for configuration in self._configurations
+            if configuration.epoch >= reached
+        )
 
     def lost(self, host: Host) -> None:
         """Mark a replica as permanently lost, and schedule its replacement if the protocol supports that."""

@@ -7,6 +7,7 @@ from replica.consensus.registry import find_protocol
 from replica.simulation import FaultProfile, Simulation, plan_of, run
 from replica.simulation._compat import ROLLBACK_CHECK
 from replica.simulation.faults.disk_rollback import DiskRollback
+from replica.simulation.faults.scenarios import SAME, Fault
 from replica.simulation.violation import Violation
 
 
@@ -58,3 +59,26 @@ def test_a_rollback_waits_until_removed_replicas_that_still_run_would_detect_it(
     monkeypatch.setattr(Simulation, "around", Simulation.members)
     with pytest.raises(Violation, match="is accepted, but its disk was rolled back"):
         RollbackAfterRemoval().run()
+
+
+class LossDuringSwitch(Simulation):
+    """With q2 = 1, the isolated leader decides a switch to majorities alone. Its disk is then to be lost."""
+
+    def __init__(self, fault):
+        spec = find_protocol("fpaxos")
+        plan = plan_of(0, spec, 3, "none", operations=20, options={"q2": 1})
+        super().__init__(replace(plan, chaos_s=6.0, protocols=()), spec, 3)
+        self.world.at(2.0, self._switch, fault)
+
+    def _switch(self, fault):
+        leader = self.find_leader()
+        self.network.block(self.faults.pairs("isolate", leader.replica), hold=False)
+        assert self.switch_protocol("fpaxos", {"q1": 2, "q2": 2})
+        self.faults.last_target = leader.replica
+        self.world.at(4.0, self.faults.inject, Fault(at=4.0, kind=fault, target=SAME))
+
+
+@pytest.mark.parametrize("fault", ["wipe", "corrupt", "replace"])
+def test_no_replica_is_lost_while_the_others_need_it_to_leave_their_epoch(fault):
+    counters = LossDuringSwitch(fault).run().counters
+    assert (counters["protocol switches"], counters["faults without a target"]) == (1, 1)

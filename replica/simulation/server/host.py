@@ -151,6 +151,12 @@ class Host:
         """True if the host may run again."""
         return not self.stopped and not self.retired
 
+    @property
+    def durable_epoch(self) -> int:
+        """The epoch in which the replica would start after a power cut; 0 if it has not joined yet."""
+        data = self.disk.read_durable(META_TABLE, MANIFEST_KEY)
+        return 0 if data is None else msgspec.msgpack.decode(data, type=SnapshotManifest).configuration.epoch
+
     def start(self) -> None:
         """Start the replica, unless it is running or permanently stopped."""
         if self.process is not None or not self.usable:
