@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 
     from replica.consensus.interface import ProtocolSpec
     from replica.simulation import Controls, InvariantChecker, Plan, Report
+    from replica.simulation.environment.timeline import Timeline
 
 FAULT_PROFILES: Final = ("all", "switches", "recoverable", "crashes", "network", "none")
 
@@ -79,6 +80,12 @@ def parse_seeds(ctx: click.Context, param: click.Parameter, value: str) -> range
     type=OutputPath(),
     help="With --replay or --plan: write the clients' history here, for `synod check`.",
 )
+@click.option(
+    "--html",
+    "html_file",
+    type=OutputPath(),
+    help="With --replay or --plan: draw the messages, faults and decisions here, opened at the violation.",
+)
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def simulate(
     *,
@@ -98,6 +105,7 @@ def simulate(
     shrink: bool,
     plan_file: Path | None,
     history_file: Path | None,
+    html_file: Path | None,
     as_json: bool,
 ) -> None:
     """Run a protocol in the deterministic simulator.
@@ -130,13 +138,15 @@ def simulate(
         raise click.UsageError("--trace shows one run: name it with --replay SEED or --plan FILE")
     if history_file is not None and replay is None and plan is None:
         raise click.UsageError("--history holds one run: name it with --replay SEED or --plan FILE")
+    if html_file is not None and replay is None and plan is None:
+        raise click.UsageError("--html draws one run: name it with --replay SEED or --plan FILE")
     if shrink and plan_file is not None:
         OutputPath().convert(plan_file, None, None)
     if shrink and replay is not None:
         plan = _shrink(settings, replay, plan_file)
     if plan is not None or replay is not None:
         seed = plan.seed if plan is not None else replay or 0
-        _replay(settings, seed, plan, trace=trace, history_file=history_file, as_json=as_json)
+        _replay(settings, seed, plan, trace=trace, history_file=history_file, html_file=html_file, as_json=as_json)
         return
     from replica.simulation.survey import Survey, expected
 
@@ -355,12 +365,21 @@ def _shrink(settings: RunSettings, seed: int, path: Path | None) -> Plan:
 
 
 def _replay(
-    settings: RunSettings, seed: int, plan: Plan | None, *, trace: bool, history_file: Path | None, as_json: bool
+    settings: RunSettings,
+    seed: int,
+    plan: Plan | None,
+    *,
+    trace: bool,
+    history_file: Path | None,
+    html_file: Path | None,
+    as_json: bool,
 ) -> None:
     from replica.simulation import SimulationFailure
+    from replica.simulation.environment.timeline import Timeline
     from replica.simulation.survey import Survey
     from replica.verification.history import Header, Recorder
 
+    timeline = None if html_file is None else Timeline()
     try:
         with ExitStack() as stack:
             recorder = None
@@ -372,13 +391,15 @@ def _replay(
                 if capabilities.registers and not (capabilities.compare_and_set and capabilities.linearizable):
                     model = "register"
                 recorder = Recorder(Header(model=model, attributes=attributes), sink)
-            report = settings.run(seed, plan=plan, readable=trace, recorder=recorder)
+            report = settings.run(seed, plan=plan, readable=trace, recorder=recorder, timeline=timeline)
     except SimulationFailure as failure:
-        for line in failure.trace:
+        for line in failure.trace if trace else ():
             click.echo(line)
         click.echo(printable_message(str(failure)), err=True)
+        _write_diagram(settings, seed, timeline, html_file)
         sys.exit(1)
-    for line in report.trace:
+    _write_diagram(settings, seed, timeline, html_file)
+    for line in report.trace if trace else ():
         click.echo(line)
     if as_json:
         click.echo(json.dumps({"seed": seed, "digest": report.digest, "counters": dict(report.counters)}))
@@ -388,6 +409,19 @@ def _replay(
     for line in survey.lines():
         click.echo(line)
     click.echo(f"digest {report.digest}")
+
+
+def _write_diagram(settings: RunSettings, seed: int, timeline: Timeline | None, path: Path | None) -> None:
+    from replica.simulation.diagram import render_diagram
+
+    if timeline is None or path is None:
+        return
+    title = ", ".join([settings.protocol, *(f"bug {bug!r}" for bug in settings.bugs), f"seed {seed}"])
+    try:
+        path.write_text(render_diagram(timeline, title), encoding="utf-8")
+    except OSError as error:
+        raise click.UsageError(f"--html {path}: {error.strerror}") from None
+    click.echo(printable_message(f"diagram: {path}"), err=True)
 
 
 @contextmanager

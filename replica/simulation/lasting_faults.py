@@ -79,7 +79,7 @@ class LastingFaults:
             return
         cluster, world, unit_s = self._cluster, self._world, self._cluster.plan.unit_s
         description = ", ".join(f"r{replica}: {kind}" for replica, kind in sorted(faults.items()))
-        world.trace.log(world.now, "--", f"lasting faults: {description}")
+        world.trace.log(world.now, "--", f"lasting faults: {description}", "fault")
         for replica, kind in faults.items():
             world.count(f"lasting fault: {kind}")
             self._inject(cluster.hosts[replica], kind)
@@ -96,7 +96,7 @@ class LastingFaults:
                         LASTING_FAULTS_CHECK, f"{description}; {problem}: {self._describe_stall(PROGRESS_UNITS)}"
                     )
                 world.run(world.now + unit_s / 4)
-        world.trace.log(world.now, "--", "lasting faults lifted")
+        world.trace.log(world.now, "--", "lasting faults lifted", "fault")
         cluster.network.heal()
         for replica in faults:
             cluster.hosts[replica].heal()

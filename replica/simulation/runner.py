@@ -20,6 +20,7 @@ from replica.kv import operations as kv
 from replica.simulation._compat import COUNTER_ALIASES, ROLLBACK_CHECK
 from replica.simulation.cluster import Cluster
 from replica.simulation.controls import Controls
+from replica.simulation.environment.timeline import Failure, Timeline
 from replica.simulation.faults.injector import FaultInjector
 from replica.simulation.invariants.base import InvariantChecker
 from replica.simulation.invariants.multipaxos import MultiPaxosChecker
@@ -202,7 +203,7 @@ class Simulation(Cluster):
         pairs = self.faults.pairs(shape, center.replica)
         if not self._has_connected_quorum(pairs):
             return
-        self.world.trace.log(self.world.now, "--", f"lasting partition: {shape} around {center.name}")
+        self.world.trace.log(self.world.now, "--", f"lasting partition: {shape} around {center.name}", "fault")
         self.network.block(pairs, hold=False)
         self.world.count(f"endured: {shape}")
         began = self.world.now
@@ -253,7 +254,7 @@ class Simulation(Cluster):
 
     def _heal(self) -> None:
         self.healed = True
-        self.world.trace.log(self.world.now, "--", "all faults healed")
+        self.world.trace.log(self.world.now, "--", "all faults healed", "fault")
         self.network.heal()
         self._track_configuration()
         joining = {
@@ -376,6 +377,7 @@ def run(
     recorder: Recorder | None = None,
     witness: InvariantChecker | None = None,
     named: Sequence[str] | None = None,
+    timeline: Timeline | None = None,
 ) -> Report:
     """Simulate one seed and return its report. ``witness`` overrides the protocol's default `InvariantChecker`.
 
@@ -391,6 +393,7 @@ def run(
         readable: Keep a readable trace in `Report.trace`.
         recorder: Receives the clients' history and is closed, even if the run fails.
         named: The `synod simulate` arguments that select the protocol and the checker; inferred by default.
+        timeline: Receives the events and the violation, for a diagram. It implies ``readable``.
 
     Raises:
         SimulationFailure: A check failed. The message names the check and the seed, and how to replay it.
@@ -398,7 +401,9 @@ def run(
     given = plan is not None
     if plan is None:
         plan = plan_of(seed, spec, replicas, profile, options=options, operations=operations)
+    readable = readable or timeline is not None
     simulation = Simulation(plan, spec, replicas, controls=controls, readable=readable, witness=witness)
+    simulation.world.trace.timeline = timeline
     try:
         return simulation.run()
     except (Exception, SystemExit) as error:
@@ -418,6 +423,9 @@ def run(
         text = f"{type(error).__name__}: {error} (at {simulation.world.now:.6f} s)"
         if not isinstance(error, Violation):
             text += format_traceback(error)
+        if timeline is not None:
+            at_s = error.at_s if isinstance(error, Violation) else None
+            timeline.violation = Failure(at_s or simulation.world.now, text.removeprefix("Violation: "))
         raise SimulationFailure(check, seed, text, replay, simulation.world.trace.lines) from error
     finally:
         if recorder is not None:

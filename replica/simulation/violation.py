@@ -4,8 +4,12 @@ from __future__ import annotations
 
 
 class Violation(AssertionError):
-    """A guarantee was violated. ``check`` names the check that failed."""
+    """A guarantee was violated. ``check`` names the check that failed.
 
-    def __init__(self, check: str, text: str) -> None:
+    ``at_s`` is the virtual time of the violation, for a check that detects it only later.
+    """
+
+    def __init__(self, check: str, text: str, *, at_s: float | None = None) -> None:
         super().__init__(f"{check}: {text}")
         self.check = check
+        self.at_s = at_s

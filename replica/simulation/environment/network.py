@@ -146,6 +146,7 @@ class Network:
         """Block these directed links."""
         for source, target in pairs:
             self._link(source, target).blocked = "hold" if hold else "drop"
+        self._record_partition()
 
     def unblock(self, pairs: Iterable[tuple[Endpoint, Endpoint]]) -> None:
         """Unblock these directed links and release the frames that they held."""
@@ -164,6 +165,11 @@ class Network:
                     connection,
                     frame,
                 )
+        self._record_partition()
+
+    def _record_partition(self) -> None:
+        if (timeline := self._world.trace.timeline) is not None:
+            timeline.set_blocked(self._world.now, (pair for pair, link in self._links.items() if link.blocked))
 
     def blocked(self, source: Endpoint, target: Endpoint) -> bool:
         """Return True if the directed link is blocked."""

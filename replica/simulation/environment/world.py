@@ -15,6 +15,8 @@ from collections.abc import Callable
 from heapq import heappop, heappush
 from typing import Any, Final
 
+from replica.simulation.environment.timeline import Kind, Timeline
+
 EVENTS_MAX: Final = 5_000_000
 """Events after which a simulation is considered livelocked. A standard run has tens of thousands."""
 
@@ -51,6 +53,8 @@ class Trace:
     def __init__(self, *, readable: bool = False) -> None:
         self.readable = readable
         self.lines: list[str] = []
+        self.timeline: Timeline | None = None
+        """Receives the events for a diagram, if the trace is readable."""
         self.entries = 0
         self._hash = hashlib.blake2b(digest_size=16)
         self._batch: list[bytes] = []
@@ -70,10 +74,15 @@ class Trace:
             self._hash.update(b"".join(batch))
             batch.clear()
 
-    def log(self, now: float, endpoint: str, text: str) -> None:
-        """Add a readable line. Callers test ``readable`` first if the text is expensive to build."""
+    def log(self, now: float, endpoint: str, text: str, kind: Kind | None = "note") -> None:
+        """Add a readable line. Callers test ``readable`` first if the text is expensive to build.
+
+        With a ``kind``, the line is also an event of the timeline.
+        """
         if self.readable:
             self.lines.append(f"{now:12.6f}  {endpoint:<4} {text}")
+            if self.timeline is not None and kind is not None:
+                self.timeline.add(now, endpoint, kind, text)
 
     def digest(self) -> str:
         """Return the hexadecimal digest of all entries so far."""

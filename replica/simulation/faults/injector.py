@@ -76,7 +76,7 @@ class FaultInjector:
             self.count += 1
             self.injected.append((self.world.now, f"{fault.kind} {fault.detail}".strip()))
             self.world.count(f"fault: {fault.kind}")
-            self.world.trace.log(self.world.now, "--", f"fault: {fault.kind} {fault.detail} on {target}")
+            self.world.trace.log(self.world.now, "--", f"fault: {fault.kind} {fault.detail} on {target}", "fault")
         else:
             self.world.count("faults without a target")
 

@@ -68,6 +68,7 @@ def check_real_time(history: Sequence[ClientOperation]) -> int:
                         if latest is not None
                         else "another had taken effect before"
                     ),
+                    at_s=call.completed,
                 )
         elif place > furthest:
             furthest, latest = place, call

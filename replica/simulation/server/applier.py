@@ -84,7 +84,9 @@ class Applier(Component):
         host.boundary("before a delivery is applied")
         place = f"{deliver.object}:{deliver.position}" if deliver.object else f"{deliver.position}"
         if self.trace.readable:
-            self.trace.log(self.world.now, host.name, f"   applies {place}: {format_commands(deliver.commands)}")
+            self.trace.log(
+                self.world.now, host.name, f"   applies {place}: {format_commands(deliver.commands)}", "apply"
+            )
         self.trace.note(self.world.now, TraceCode.APPLY, self.replica, place.encode())
         host.oracle.delivered(self.replica, deliver, host.state)
 
@@ -106,7 +108,9 @@ class Applier(Component):
             host.boundary("before a delivery is applied")
             self.trace.note(self.world.now, TraceCode.INSTALL, self.replica, install.object.encode() + install.image)
             if self.trace.readable:
-                self.trace.log(self.world.now, host.name, f"   installs {install.object!r} at {install.position}")
+                self.trace.log(
+                    self.world.now, host.name, f"   installs {install.object!r} at {install.position}", "apply"
+                )
             if host.state.install(install):
                 host.oracle.installed(self.replica, install, host.state)
             host.boundary("after a delivery is applied")

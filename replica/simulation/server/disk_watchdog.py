@@ -102,4 +102,4 @@ class DiskWatchdog(Component):
     def on_participation(self, participation: Participation) -> None:
         """Count and trace the change."""
         self.world.count(f"step-down: {participation.name.lower()}")
-        self.trace.log(self.world.now, self.host.name, f"step-down: {participation.name.lower()}")
+        self.trace.log(self.world.now, self.host.name, f"step-down: {participation.name.lower()}", "disk")

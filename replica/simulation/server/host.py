@@ -172,7 +172,7 @@ class Host:
         self.disk.begin_start(start_token(self._starts, rolled_back=self.rolled_back))
         self.world.count("starts")
         self.world.trace.note(self.world.now, TraceCode.START, self.replica)
-        self.world.trace.log(self.world.now, self.name, f"starts (incarnation {self.disk.incarnation})")
+        self.world.trace.log(self.world.now, self.name, f"starts (incarnation {self.disk.incarnation})", "start")
         self.process = process = self._run(self)
         process.enter(process.begin)
 
@@ -199,13 +199,13 @@ class Host:
             self.world.count("unsynced writes lost", lost)
         self.world.trace.note(self.world.now, TraceCode.CRASH, self.replica, b"%d" % power)
         self.world.trace.log(
-            self.world.now, self.name, f"{'loses power' if power else 'crashes'} ({why}), {lost} groups lost"
+            self.world.now, self.name, f"{'loses power' if power else 'crashes'} ({why}), {lost} groups lost", "crash"
         )
 
     def stop(self, reason: str) -> None:
         """Stop the replica permanently."""
         self.stopped = reason
-        self.world.trace.log(self.world.now, self.name, f"stops permanently: {reason}")
+        self.world.trace.log(self.world.now, self.name, f"stops permanently: {reason}", "crash")
         self.crash(power=False, why=reason)
 
     def stop_removed(self, epoch: int) -> None:
@@ -251,7 +251,7 @@ class Host:
         self.paused = True
         self._timers_last = timers_last
         self.resume_at = self.world.now + seconds
-        self.world.trace.log(self.world.now, self.name, f"pauses for {seconds:.3f} s")
+        self.world.trace.log(self.world.now, self.name, f"pauses for {seconds:.3f} s", "pause")
         self.world.after(seconds, self._resume, self.process)
 
     def resume(self) -> None:
@@ -263,7 +263,7 @@ class Host:
         if self.process is not process or not self.paused:
             return
         self.paused = False
-        self.world.trace.log(self.world.now, self.name, "resumes")
+        self.world.trace.log(self.world.now, self.name, "resumes", "resume")
         deferred, self._deferred = self._deferred, []
         if self._timers_last:
             deferred.sort(key=lambda entry: entry[1] == entry[0].on_timer)

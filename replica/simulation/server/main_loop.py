@@ -7,12 +7,14 @@ from functools import partial
 from math import inf
 
 from replica.consensus.frontiers import covers
+from replica.consensus.interface import Put
 from replica.driver.actions import Action
 from replica.driver.apply_queue import ApplyQueue
 from replica.driver.protocol_driver import ProtocolDriver
 from replica.driver.read_grants import ReadGrants
 from replica.driver.scheduler import Probes, SchedulerLimits
 from replica.simulation.environment.disk import encode_writes
+from replica.simulation.environment.timeline import describe
 from replica.simulation.environment.world import TraceCode
 from replica.simulation.invariants.base import ProtocolView
 from replica.simulation.oracles.total_order import TotalOrderOracle
@@ -115,7 +117,10 @@ class MainLoop(Component):
         if self.trace.readable:
             for queued in (*scheduler.inbox.control, *scheduler.inbox.commands):
                 self.trace.log(self.world.now, self.host.name, f"   {queued!r}")
-        self.execute(scheduler.step(self.process.now()))
+        actions = scheduler.step(self.process.now())
+        if self.trace.timeline is not None:
+            self.trace.timeline.observe(self.world.now, self.replica, self._driver.status())
+        self.execute(actions)
         self.execute(scheduler.on_stepped(0.0))
         self._steps += 1
         if self._steps % self.profile.check_every == 0:
@@ -135,12 +140,17 @@ class MainLoop(Component):
         encoded = encode_writes(writes, self.host.protocols.codec(spec).encode, frozenset(spec.tables))
         for table, key, record, _end in encoded:
             self.trace.note(self.world.now, TraceCode.WRITE, self.replica, table.encode() + key + (record or b""))
+        if self.trace.timeline is not None and writes:
+            records = ", ".join(describe(write.record if isinstance(write, Put) else write) for write in writes)
+            self.trace.timeline.add(self.world.now, self.host.name, "disk", f"writes group {group}: {records}")
         self._writer.submit(group, encoded)
         if not self._writer.inline:  # an inline commit returns only when it is durable
             self.execute(self.scheduler.on_submitted(self.process.now(), 0))
 
     def on_committed(self, group: int) -> None:
         """Report a durable transaction. ``group`` is 0 if it holds no write of the protocol."""
+        if self.trace.timeline is not None and group:
+            self.trace.timeline.add(self.world.now, self.host.name, "disk", f"has synced up to group {group}")
         if self._writer.inline:
             self.execute(self.scheduler.on_submitted(self.process.now(), group))
         elif group:

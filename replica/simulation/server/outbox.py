@@ -36,15 +36,17 @@ class Outbox(Component):
             self._queues.clear()
         codec = host.protocols.codec(driver.spec)
         for send in sends:
+            data = codec.encode(send.message)
+            if self.trace.readable:  # before the check, so that the message that fails it is shown
+                names = ",".join(f"r{peer}" for peer in send.to)
+                self.trace.log(self.world.now, host.name, f"-> {names}  {send.message!r}", None)
+                if self.trace.timeline is not None:
+                    self.trace.timeline.send(self.world.now, self.replica, send.to, send.message, data)
             if host.is_trusted:
                 host.oracle.checker.sent(self.replica, send, driver.epoch)
             else:
                 host.oracle.checker.unheard(self.replica, send)
-            data = codec.encode(send.message)
             self.trace.note(self.world.now, TraceCode.SEND, self.replica, data)
-            if self.trace.readable:
-                names = ",".join(f"r{peer}" for peer in send.to)
-                self.trace.log(self.world.now, host.name, f"-> {names}  {send.message!r}")
             for peer in send.to:
                 assert peer != self.replica, "a protocol sends to itself"
                 self._queues.setdefault(peer, []).append(data)

@@ -276,7 +276,9 @@ class Process:
             except MalformedValue as error:
                 raise AssertionError(f"a message from r{sender} does not decode: {error}") from None
             if self.trace.readable:
-                self.trace.log(self.world.now, self.host.name, f"<- r{sender}  {message!r}")
+                self.trace.log(self.world.now, self.host.name, f"<- r{sender}  {message!r}", None)
+                if self.trace.timeline is not None:
+                    self.trace.timeline.receive(self.world.now, self.replica, data)
             messages.append(message)
         loop.execute(loop.scheduler.on_messages(sender, messages, sum(map(len, frame.messages))))
 

@@ -232,7 +232,7 @@ class SnapshotManager(Component):
         manifest = switch.manifest
         self.world.trace.note(self.world.now, TraceCode.SNAPSHOT, self.replica, manifest.snapshot.encode())
         if self.trace.readable:
-            self.trace.log(self.world.now, host.name, f"snapshot {switch.kind}: {manifest.snapshot}")
+            self.trace.log(self.world.now, host.name, f"snapshot {switch.kind}: {manifest.snapshot}", "disk")
         self.world.count(f"snapshots {switch.kind}")
         if switch.kind != "taken":
             self.process.load_state(switch.image)

@@ -238,6 +238,9 @@ class Client:
         self._world.trace.note(
             self._world.now, TraceCode.OUTCOME, self.endpoint, b"%d %d" % (call.number, outcome == OK)
         )
+        if (timeline := self._world.trace.timeline) is not None:
+            answer = f" from r{call.replica}: {result!r}" if outcome == OK else ""
+            timeline.add(self._world.now, f"c{self.number}", "client", f"#{call.number} ends {outcome}{answer}")
 
     # --------------------------------------------------------------------------------------------------------- sending
 
@@ -430,7 +433,7 @@ class Client:
         self._history.append(call)
         self._oracle.sent(operation)
         if self._world.trace.readable:
-            self._world.trace.log(self._world.now, f"c{self.number}", f"#{self.issued} {operation!r}")
+            self._world.trace.log(self._world.now, f"c{self.number}", f"#{self.issued} {operation!r}", "client")
         return call
 
     # ------------------------------------------------------------------------------------------------------ operations

@@ -1,0 +1,71 @@
+"""Tests of the timeline of a run, and of `synod simulate --html`."""
+
+import json
+import re
+
+import pytest
+from click.testing import CliRunner
+
+from replica.cli import main
+from replica.consensus.registry import find_protocol
+from replica.simulation import run
+from replica.simulation.diagram import render_diagram
+from replica.simulation.environment.timeline import Timeline
+
+
+def data_of(page):
+    return json.loads(re.search(r'type="application/json">(.*?)</script>', page).group(1))
+
+
+@pytest.mark.parametrize("protocol", ["raft", "epaxos", "abd"])
+def test_a_timeline_changes_nothing_and_joins_each_arrival_to_its_send(protocol):
+    timeline, spec = Timeline(), find_protocol(protocol)
+    reports = [run(1, spec, 3, "crashes", operations=10, timeline=each) for each in (timeline, None)]
+    assert reports[0].digest == reports[1].digest
+    assert timeline.violation is None
+    assert {"send", "receive", "role", "start", "crash", "disk", "client"} <= {event.kind for event in timeline.events}
+    for arrival in (event for event in timeline.events if event.kind == "receive"):
+        send = timeline.events[arrival.sent]
+        assert arrival.endpoint in send.peers
+        assert send.at_s < arrival.at_s
+
+
+def test_equal_messages_are_told_apart():
+    timeline, first, second = Timeline(), bytes(bytearray(b"beat")), bytes(bytearray(b"beat"))
+    timeline.send(0.0, 1, [2], "beat", first)
+    timeline.send(1.0, 1, [2], "beat", second)
+    timeline.receive(2.0, 2, first)
+    assert timeline.events[-1].sent == 0
+
+
+def test_links_that_change_at_one_instant_are_one_event():
+    timeline = Timeline()
+    for now, links in ((1.0, [(1, 2), (2, 1), (-1, 2)]), (2.0, [(1, 2)]), (2.0, [])):
+        timeline.set_blocked(now, links)
+    assert [event.peers for event in timeline.events] == [("r1 r2", "r2 r1"), ()]
+
+
+def test_text_cannot_end_the_script():
+    timeline, text = Timeline(), "</script><!--<img src=x>"
+    timeline.add(0.0, "r1", "note", text)
+    page = render_diagram(timeline, text)
+    assert "<img" not in page
+    assert data_of(page)["title"] == data_of(page)["events"][0]["text"] == text
+
+
+def test_the_page_of_a_failing_plug_in_ends_with_the_message_that_violates_the_check(tmp_path):
+    (tmp_path / "mine.py").write_text(
+        "from replica.simulation import InvariantChecker, Violation\n"
+        "from replica.consensus.raft import PROTOCOL\n"
+        "class NoVotes(InvariantChecker):\n"
+        "    def sent(self, replica, send, epoch):\n"
+        "        if type(send.message).__name__ == 'Vote': raise Violation('no votes', 'one was sent')\n"
+    )
+    page = tmp_path / "run.html"
+    arguments = ["simulate", f"--protocol={tmp_path}/mine.py:PROTOCOL", f"--witness={tmp_path}/mine.py:NoVotes"]
+    result = CliRunner().invoke(main, [*arguments, "--replay=1", "--shrink", f"--html={page}"])
+    assert (result.exit_code, result.stdout) == (1, "")
+    data = data_of(page.read_text(encoding="utf-8"))
+    assert data["violation"]["text"].startswith("no votes: one was sent")
+    assert (data["events"][-1]["name"], data["events"][-1]["at_s"]) == ("Vote", data["violation"]["at_s"])
+    assert "--html draws one run" in CliRunner().invoke(main, [*arguments, f"--html={page}"]).output
