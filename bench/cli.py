@@ -212,7 +212,7 @@ def _apply_overrides(suite: Suite, options: dict[str, Any]) -> Suite:
 @bench.command("suite")
 @click.argument("name")
 @_common_options
-@click.option("--topology", help="Run every experiment on this topology: a name or a .toml file.")
+@click.option("--topology", help="Run every experiment on this topology: a name, a .toml file or a table of pings.")
 @click.option("--only", multiple=True, help="Run only this experiment; may be repeated.")
 def suite_command(name: str, only: tuple[str, ...], folder: Path | None, **options: Any) -> None:
     """Run the suite NAME (or a .toml file). Rerun with the same --into to resume."""

@@ -27,6 +27,8 @@ from time import monotonic
 from typing import Any, Final
 from urllib.parse import parse_qs, quote, unquote, urlencode
 
+from msgspec.structs import replace
+
 from deploy.topology import OneWayLink, Topology, TopologyError, load_topology
 from replica.client.errors import InvalidArgument
 from replica.client.port import ClientStream, PortOptions, StreamLost
@@ -189,7 +191,9 @@ class ShapedPort:
     def _link(self, endpoint: str) -> OneWayLink:
         if self._topology is None:
             return UNSHAPED
-        return self._topology.link_between(self._region, self._regions.get(endpoint, self._region))
+        # One link shapes both directions. A client sees only their sum, so each gets half of the round trip.
+        regions = self._region, self._regions.get(endpoint, self._region)
+        return replace(self._topology.link_between(*regions), delay_ms=self._topology.round_trip(*regions) / 2)
 
     def _learn(self, frame: ServerFrame) -> None:
         for endpoint in frame.welcome.endpoints:

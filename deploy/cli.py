@@ -47,7 +47,11 @@ def cluster() -> None:
 @click.option("--replicas", type=int, default=3, show_default=True, help="Number of replicas.")
 @click.option("--protocol", default="multipaxos", show_default=True, help="Protocol name, or path.py:ATTRIBUTE.")
 @click.option("--option", "options", multiple=True, metavar="NAME=VALUE", help="Protocol option (repeatable).")
-@click.option("--topology", default="", help=f"Delays between replicas: {', '.join(available())}, or a TOML file.")
+@click.option(
+    "--topology",
+    default="",
+    help=f"Delays between replicas: {', '.join(available())}, a TOML file, or a table of pings.",
+)
 @click.option("--leader-region", default="", metavar="REGION", help="Region to which the leadership returns.")
 @click.option(
     "--shaping", type=click.Choice(SHAPINGS), default="auto", show_default=True, help="How to apply the topology."

@@ -34,7 +34,7 @@ from deploy.network import ClusterNetwork
 from deploy.reconfiguration import Reconfigurer
 from deploy.shaping import LinkRoundTrip, parse_shaping
 from deploy.supervisor import READY_TIMEOUT_S, STOP_TIMEOUT_S, ReplicaStatus, Supervisor
-from deploy.topology import load_topology
+from deploy.topology import is_topology_file, load_topology
 from replica.consensus.timing import require_overridable
 
 if TYPE_CHECKING:
@@ -123,7 +123,7 @@ class Cluster:
                 driver="hosts" if hosts else driver,
                 protocol=absolute_name(protocol),
                 options=dict(options or {}),
-                topology=absolute_name(topology),
+                topology=str(Path(topology).absolute()) if is_topology_file(topology) else topology,
                 node=dict(node or {}),
                 tls=tls,
                 last_replica=replicas,

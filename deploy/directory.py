@@ -21,7 +21,6 @@ from deploy.topology import TopologyError, load_topology
 from replica.addresses import host_of
 from replica.consensus.interface import ConfigurationError
 from replica.passwords import environment_token
-from replica.textfiles import is_toml_name
 
 if TYPE_CHECKING:
     from replica.node.config import NodeConfig
@@ -54,11 +53,11 @@ def cluster_errors() -> Iterator[None]:
 
 
 def absolute_name(name: str) -> str:
-    """Make the path in a protocol or topology name absolute: later commands may run in another directory."""
+    """Make the path in a protocol name absolute: later commands may run in another directory."""
     path, colon, attribute = name.rpartition(":")
     if colon and path.endswith(".py"):
         return f"{Path(path).absolute()}:{attribute}"
-    return str(Path(name).absolute()) if is_toml_name(name) else name
+    return name
 
 
 def place_replicas(layout: ClusterLayout, *, base_port: int, metrics: bool) -> None:

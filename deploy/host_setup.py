@@ -1,4 +1,7 @@
-"""Prepares the hosts of a hosts file before anything starts: checks their engines and addresses, and ships images."""
+"""Prepares the hosts of a hosts file before anything starts: checks their engines and addresses, and ships images.
+
+The containers that check the addresses also measure the round trips between the hosts.
+"""
 
 from __future__ import annotations
 
@@ -7,8 +10,8 @@ import socket
 import tempfile
 import time
 import uuid
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -17,7 +20,7 @@ import msgspec
 from deploy import connect_times
 from deploy.drivers.base import PEER_PORT_OFFSET, DriverError, EngineUnreachable
 from deploy.drivers.docker import CLIENT_PORT, PEER_PORT
-from deploy.drivers.engine import docker
+from deploy.drivers.engine import ENGINE_TIMEOUT_S, docker
 from deploy.drivers.hosts import free_client_port, on_each
 from deploy.hosts import Host
 
@@ -28,12 +31,21 @@ LISTEN_TIMEOUT_S: Final = 30.0
 
 POLL_S: Final = 0.2
 
+SAMPLES: Final = 9
+"""Handshakes for each direction of a measured link."""
+
 _LISTENER: Final = f"""
 import socket, time
 servers = [socket.create_server(("", port), backlog=1024) for port in ({CLIENT_PORT}, {PEER_PORT})]
 time.sleep(600)
 """
 """The probe container's program. It ends by itself, so the container goes away even if this process is killed."""
+
+_AWAIT_LISTENER: Final = f"""
+import socket, time
+while socket.socket().connect_ex(("127.0.0.1", {CLIENT_PORT})):
+    time.sleep({POLL_S})
+"""
 
 
 class Engine(msgspec.Struct, frozen=True, kw_only=True):
@@ -129,7 +141,40 @@ def _ship(engines: Sequence[Engine], images: Sequence[str], say: Callable[[str],
 
 
 def _check_addresses(hosts: Sequence[Host], image: str) -> None:
-    """Publish ports on each host, and connect to them from this machine and from a container on every host."""
+    """Connect to each replica host's ports, from this machine and from a container on every host."""
+    with _probes(hosts, image) as (name, ports):
+        serving = {host: port for host, port in ports.items() if "replicas" in host.runs}
+        on_each(list(serving), lambda host: _await_listener(host, serving[host]))
+        on_each(hosts, lambda host: _connect_from(host, name, serving))
+
+
+def measure_round_trips(
+    hosts: Sequence[Host], image: str, say: Callable[[str], None]
+) -> dict[tuple[Host, Host], list[float]]:
+    """Return the times in ms of TCP handshakes from each host to each other; none where it got no answer.
+
+    ``image`` is shipped to the hosts that lack it, and nothing else stays on them. Raises `DriverError`.
+    """
+    _ship(on_each(hosts, inspect_engine), [image], say)
+
+    def measure(host: Host) -> dict[tuple[Host, Host], list[float]]:
+        others = {f"{other.address}:{port}": other for other, port in ports.items() if other != host}
+        script = connect_times.script("python3", list(others), SAMPLES)
+        timeout_s = ENGINE_TIMEOUT_S + 5.0 * len(others)
+        times = connect_times.parse(docker("exec", name, "sh", "-c", script, engine=host.docker, timeout_s=timeout_s))
+        return {(host, other): times[address] for address, other in others.items()}
+
+    def await_listener(host: Host) -> None:
+        docker("exec", name, "python3", "-I", "-S", "-c", _AWAIT_LISTENER, engine=host.docker)
+
+    with _probes(hosts, image) as (name, ports):
+        on_each(hosts, await_listener)
+        return {pair: times for measured in on_each(hosts, measure) for pair, times in measured.items()}
+
+
+@contextmanager
+def _probes(hosts: Sequence[Host], image: str) -> Iterator[tuple[str, dict[Host, int]]]:
+    """Run a listening container on each host. Yield the containers' name, and each host's client port."""
     name = f"synod-probe-{uuid.uuid4().hex[:8]}"
 
     def listen(host: Host) -> int:
@@ -144,8 +189,6 @@ def _check_addresses(hosts: Sequence[Host], image: str) -> None:
             )
         except DriverError as error:
             raise DriverError(f"host {host.name} cannot listen on {host.address}:{port}: {error}") from None
-        if "replicas" in host.runs:
-            _await_listener(host, port)
         return port
 
     def remove(host: Host) -> None:
@@ -153,9 +196,7 @@ def _check_addresses(hosts: Sequence[Host], image: str) -> None:
             docker("rm", "--force", "--volumes", name, engine=host.docker)
 
     try:
-        listening = zip(hosts, on_each(hosts, listen), strict=True)
-        ports = {host: port for host, port in listening if "replicas" in host.runs}
-        on_each(hosts, lambda host: _connect_from(host, name, ports))
+        yield name, dict(zip(hosts, on_each(hosts, listen), strict=True))
     finally:
         on_each(hosts, remove)
 

@@ -1,6 +1,7 @@
 """Network topologies: regions, and the latency, jitter, loss and bandwidth between them.
 
-A topology is a TOML file, given by name (those in ``deploy/topologies``) or by path:
+A topology is a table of pings (`deploy.ping_tables`), or a TOML file, given by name (those in ``deploy/topologies``) or
+by path:
 
     summary = "two coasts"
     [regions]                 # replicas are placed round-robin, in this order
@@ -16,18 +17,25 @@ A topology is a TOML file, given by name (those in ``deploy/topologies``) or by 
     [links."va.ca"]           # optional: replaces [link] for one pair
     loss = 0.001
 
-`Topology.link_between` gives the one-way link that shapes both replica and client traffic.
+`Topology.link_between` gives the one-way link that shapes both replica and client traffic. If a pair has a figure for
+each order, half of each is the delay in that direction, so the round trip is their mean.
 """
 
 from __future__ import annotations
 
 import math
+import os
 from importlib.resources import files
-from typing import Any, Literal
+from itertools import combinations
+from typing import Any, Final, Literal
 
 import msgspec
+import tomli_w
 
+from deploy.ping_tables import PingTableError, parse_pings
 from replica.textfiles import TextFileError, is_toml_name, parse_toml, read_text
+
+MISSING_SHOWN_MAX: Final = 50
 
 
 class TopologyError(ValueError):
@@ -98,7 +106,7 @@ class Topology(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         if link is None:
             link = self.link if one != other else Link()
         return OneWayLink(
-            delay_ms=self.round_trip(one, other) / 2,
+            delay_ms=self.delay(one, other),
             jitter_ms=link.jitter_ms,
             jitter_shape=link.jitter_shape,
             loss=link.loss,
@@ -107,9 +115,20 @@ class Topology(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     def round_trip(self, one: str, other: str) -> float:
         """Return the round trip in milliseconds; 0 within a region that declares none."""
+        return self.delay(one, other) + self.delay(other, one)
+
+    def missing_pairs(self) -> list[tuple[str, str]]:
+        """Return the pairs of regions that have no round trip in either order."""
+        pairs = combinations(self.regions.names, 2)
+        return [
+            (one, other) for one, other in pairs if not {f"{one}.{other}", f"{other}.{one}"} & self.round_trip_ms.keys()
+        ]
+
+    def delay(self, one: str, other: str) -> float:
+        """Return the one-way delay from one region to another, in milliseconds."""
         for pair in (f"{one}.{other}", f"{other}.{one}"):
             if pair in self.round_trip_ms:
-                return self.round_trip_ms[pair]
+                return self.round_trip_ms[pair] / 2
         return 0.0
 
 
@@ -119,11 +138,21 @@ def available() -> list[str]:
     return sorted(entry.name.removesuffix(".toml") for entry in directory.iterdir() if entry.name.endswith(".toml"))
 
 
+def is_topology_file(name: str) -> bool:
+    """Return True if ``name`` is a path, and not empty or the name of a built-in topology."""
+    return bool(name) and name not in available()
+
+
+def format_topology(topology: Topology) -> str:
+    """Return a topology as TOML."""
+    return tomli_w.dumps(msgspec.to_builtins(topology))
+
+
 def load_topology(name: str) -> Topology:
-    """Load a built-in topology by name, or a TOML file by path. Raises `TopologyError`."""
+    """Load a built-in topology by name, or a TOML file or a table of pings by path. Raises `TopologyError`."""
     if name in available():
         text = (files("deploy") / "topologies" / f"{name}.toml").read_text(encoding="utf-8")
-    elif is_toml_name(name):
+    elif is_toml_name(name) or os.path.isfile(name):
         try:
             text = read_text(name)
         except OSError as error:
@@ -132,20 +161,34 @@ def load_topology(name: str) -> Topology:
             raise TopologyError(f"topology: {error}") from None
     else:
         raise TopologyError(
-            f"topology: there is no {name!r} (there are: {', '.join(available())}; or give a .toml file)"
+            f"topology: there is no {name!r} (there are: {', '.join(available())}; "
+            "or give a .toml file, or a file with a table of pings)"
         )
+    parse = _parse_pings if is_topology_file(name) and not is_toml_name(name) else _parse_toml
+    topology = parse(text, name)
+    _validate(name, topology)
+    return topology
+
+
+def _parse_pings(text: str, name: str) -> Topology:
+    try:
+        sites, trips_ms = parse_pings(text)
+    except PingTableError as error:
+        raise TopologyError(f"topology: {name} is not a table of pings, or a .toml file: {error}") from None
+    return Topology(Regions(sites), {f"{one}.{other}": trip_ms for (one, other), trip_ms in trips_ms.items()})
+
+
+def _parse_toml(text: str, name: str) -> Topology:
     try:
         table = parse_toml(text, name)
         for field in ("round_trip_ms", "links"):
             if isinstance(table.get(field), dict):
                 table[field] = _join_dotted_keys(table[field], f"{name}: {field}", of_tables=field == "links")
-        topology = msgspec.convert(table, Topology)
+        return msgspec.convert(table, Topology)
     except TextFileError as error:
         raise TopologyError(f"topology: {error}") from None
     except msgspec.ValidationError as error:
         raise TopologyError(f"topology: {name}: {error}") from None
-    _validate(name, topology)
-    return topology
 
 
 def _join_dotted_keys(table: dict[str, Any], where: str, *, of_tables: bool) -> dict[str, Any]:
@@ -178,10 +221,10 @@ def _validate(name: str, topology: Topology) -> None:
     for pair, value in topology.round_trip_ms.items():
         if not (value >= 0 and math.isfinite(value)):
             raise TopologyError(f"topology: {name}: round_trip_ms.{pair}: {value} is not a duration")
-    for index, one in enumerate(names):
-        for other in names[index + 1 :]:
-            if f"{one}.{other}" not in topology.round_trip_ms and f"{other}.{one}" not in topology.round_trip_ms:
-                raise TopologyError(f"topology: {name}: round_trip_ms: {one}.{other} is missing")
+    if missing := [f"{one}.{other}" for one, other in topology.missing_pairs()]:
+        more = f" and {len(missing) - MISSING_SHOWN_MAX} more" if len(missing) > MISSING_SHOWN_MAX else ""
+        listed = f"{', '.join(missing[:MISSING_SHOWN_MAX])}{more} {'is' if len(missing) == 1 else 'are'}"
+        raise TopologyError(f"topology: {name}: round_trip_ms: {listed} missing")
     for title, link in (("link", topology.link), *((f"links.{pair}", link) for pair, link in topology.links.items())):
         if not 0 <= link.loss < 1:
             raise TopologyError(f"topology: {name}: {title}.loss: {link.loss} is not a probability below 1")

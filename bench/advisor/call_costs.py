@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from statistics import fmean
 from typing import Final, NamedTuple
 
 from bench.model.request_latency import RequestLatency
@@ -18,13 +19,13 @@ MESSAGE_MS: Final = 0.4
 class CallCost(NamedTuple):
     """Sequential requests by kind, and the time that the call takes on one replica on loopback, without its syncs."""
 
-    writes: int = 0
-    reads: int = 0
-    local_reads: int = 0
+    writes: float = 0
+    reads: float = 0
+    local_reads: float = 0
     loopback_ms: float = 0.0
 
     @property
-    def trips(self) -> int:
+    def trips(self) -> float:
         """Round trips to any replica."""
         return self.writes + self.reads + self.local_reads
 
@@ -62,3 +63,11 @@ COSTS: Final[Mapping[str, CallCost]] = {
     "console_curves": CallCost(0, 1, 3, 6.9),
     "console_models": CallCost(0, 1, 5, 10.2),
 }
+
+
+def mean_cost(shares: Mapping[str, float]) -> CallCost:
+    """Return a call whose latency is the mean of a mix of calls."""
+    weights, costs = list(shares.values()), [COSTS[call] for call in shares]
+    loopback_ms = [max(cost.loopback_ms, 2 * MESSAGE_MS * cost.trips) for cost in costs]
+    writes, reads, local_reads, _ = (fmean(column, weights) for column in zip(*costs, strict=True))
+    return CallCost(writes, reads, local_reads, fmean(loopback_ms, weights))

@@ -12,6 +12,7 @@ import msgspec
 from bench.model.request_latency import configuration_of
 from bench.results import Scalar
 from bench.workloads.config import TRANSACTIONAL
+from deploy.topology import Topology
 from replica.consensus.interface import (
     LEADER_REGION,
     ConfigurationError,
@@ -48,7 +49,7 @@ TIMEOUT_ROUND_TRIPS: Final = {
 
 
 class Candidate(msgspec.Struct, frozen=True, kw_only=True):
-    """A protocol with its leader's region and its options."""
+    """A protocol with its replicas' regions, its leader's region and its options."""
 
     protocol: str
     """The name that `find_protocol` accepts."""
@@ -60,12 +61,28 @@ class Candidate(msgspec.Struct, frozen=True, kw_only=True):
     survives_replicas: int
     sole_holder: str
     """Is "replica" or "region" if one of several can acknowledge a write alone; otherwise empty."""
+    placement: tuple[str, ...]
+    """The region of each replica, in id order."""
+    placed: bool = False
+    """True if `--place` chose the placement."""
+    weaker_quorums: bool
+    """True if majorities of the same replicas would survive more failures, or hold a write in more places."""
+
+    @property
+    def regions(self) -> tuple[str, ...]:
+        """The regions that have replicas."""
+        return tuple(dict.fromkeys(self.placement))
+
+    @property
+    def quorums(self) -> tuple[str, ...]:
+        """The options that set its quorums, as ``name=value``."""
+        return tuple(f"{name}={self.options[name]}" for name in QUORUM_OPTIONS if name in self.options)
 
     @property
     def label(self) -> str:
         """The name in tables, unique among the candidates."""
-        quorums = [f"{name}={self.options[name]}" for name in QUORUM_OPTIONS if name in self.options]
-        return " ".join([self.protocol, *quorums]) + (f", leader in {self.leader}" if self.leader else "")
+        sites = [f"in {' + '.join(self.placement)}"] if self.placed else []
+        return " ".join([self.protocol, *self.quorums, *sites]) + (f", leader in {self.leader}" if self.leader else "")
 
     @property
     def cluster_options(self) -> dict[str, Scalar]:
@@ -75,23 +92,30 @@ class Candidate(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def leader_varies(self) -> bool:
         """True if latency depends on a leader or sequencer that cannot be kept in one region."""
-        return not self.leader and (self.spec.capabilities.routing == "leader" or self.spec.name == "sdpaxos")
+        return not self.leader and _has_leader(self.spec)
 
     @property
     def drawbacks(self) -> list[str]:
         """What the protocol costs besides latency."""
+        exposure = [_describe_exposure(self.sole_holder).capitalize()] if self.sole_holder else []
+        return list(dict.fromkeys(exposure + self.concessions))
+
+    @property
+    def concessions(self) -> list[str]:
+        """What it gives up, compared with MultiPaxos with majorities of the same replicas."""
         capabilities = self.spec.capabilities
-        drawbacks = {
-            _describe_exposure(self.sole_holder).capitalize(): bool(self.sole_holder),
+        concessions = {
+            "Its quorums survive fewer failures than majorities would": self.weaker_quorums,
             "Reads are linearizable only while clock drift is bounded": capabilities.local_reads,
             "Any replica that fails pauses all writes": capabilities.local_reads
             or (capabilities.total_order and capabilities.routing != "leader"),
             "Its latency changes with the winner of each election": self.leader_varies,
             "Members cannot be replaced, and the protocol cannot be switched": not capabilities.reconfiguration,
-            "It cannot recover from the permanent loss of a quorum": self.spec.by_member,
+            "It cannot recover from the permanent loss of a quorum": self.spec.by_member
+            or not (capabilities.reconfiguration and capabilities.total_order),
             "It has no watches, leases, etcd API or metadata store": not capabilities.total_order,
         }
-        return [text for text, applies in drawbacks.items() if applies]
+        return [text for text, applies in concessions.items() if applies]
 
 
 def find_candidates(scenario: Scenario, protocols: Iterable[str]) -> tuple[list[Candidate], dict[str, str]]:
@@ -100,13 +124,13 @@ def find_candidates(scenario: Scenario, protocols: Iterable[str]) -> tuple[list[
     dropped: dict[str, str] = {}
     for protocol in protocols:
         try:
-            candidates += _configurations(scenario, protocol)
+            candidates += find_configurations(scenario, protocol)
         except ConfigurationError as error:
             dropped[protocol] = str(error).removeprefix("members: ")
     return candidates, dropped
 
 
-def _configurations(scenario: Scenario, protocol: str) -> list[Candidate]:
+def find_configurations(scenario: Scenario, protocol: str) -> list[Candidate]:
     """Return one protocol's candidates. Raises `ConfigurationError` if there is none."""
     try:
         spec = find_protocol(protocol)
@@ -120,13 +144,28 @@ def _configurations(scenario: Scenario, protocol: str) -> list[Candidate]:
         raise ConfigurationError(f"no {', no '.join(missing)}")
     if capabilities.local_reads and not scenario.trust_clocks:
         raise ConfigurationError("its reads depend on bounded clock drift")
-    leaders = (scenario.leader,) if scenario.leader else scenario.regions
+    leaders = list(filter(scenario.may_lead, scenario.regions)) if LEADER_REGION in option_names(spec) else [""]
+    if not leaders:
+        raise ConfigurationError("--no-leader-in leaves no region for its leader")
+    if leaders == [""] and _has_leader(spec) and scenario.no_leader_in.intersection(scenario.placement):
+        raise ConfigurationError("its leader cannot be kept out of a region")
+    majority = Majority(range(1, len(scenario.placement) + 1))
+    usual_tolerance, usual_holder = _tolerance(scenario, majority), _sole_holder(scenario, majority)
     candidates, reasons = [], []
     for quorum_options in _quorum_choices(spec, len(scenario.placement)):
-        options: dict[str, Scalar] = {**quorum_options, **_timeouts(scenario, defaults)}
+        options: dict[str, Scalar] = {
+            **quorum_options,
+            **needed_timeouts(scenario.topology, scenario.regions, defaults),
+        }
         try:
-            regions, replicas = _require_tolerance(scenario, spec, options)
-            sole_holder = _require_durability(scenario, spec, options)
+            configuration = configuration_of(spec.name, scenario.placement, options)
+            validate_configuration(spec, configuration)
+            quorums = quorums_of(spec, configuration)
+            (regions, replicas), sole_holder = _tolerance(scenario, quorums), _sole_holder(scenario, quorums)
+            if regions < scenario.survive_regions or replicas < scenario.survive_replicas:
+                raise ConfigurationError(f"its quorums survive the loss of only {describe_losses(regions, replicas)}")
+            if sole_holder not in {"", usual_holder, *scenario.waived}:
+                raise ConfigurationError(f"{_describe_exposure(sole_holder)}; --survive-{sole_holder}s 0 accepts that")
         except ConfigurationError as error:
             reasons.append(error)
             continue
@@ -139,12 +178,20 @@ def _configurations(scenario: Scenario, protocol: str) -> list[Candidate]:
                 survives_regions=regions,
                 survives_replicas=replicas,
                 sole_holder=sole_holder,
+                placement=scenario.placement,
+                weaker_quorums=regions < usual_tolerance[0]
+                or replicas < usual_tolerance[1]
+                or sole_holder not in {"", usual_holder},
             )
-            for leader in (leaders if LEADER_REGION in option_names(spec) else ("",))
+            for leader in leaders
         ]
     if not candidates:
         raise reasons[0]
     return candidates
+
+
+def _has_leader(spec: ProtocolSpec) -> bool:
+    return spec.capabilities.routing == "leader" or spec.name == "sdpaxos"
 
 
 def _needed(scenario: Scenario) -> list[str]:
@@ -167,37 +214,32 @@ def _quorum_choices(spec: ProtocolSpec, replicas: int) -> Iterator[dict[str, int
         yield {}
 
 
-def _timeouts(scenario: Scenario, defaults: object) -> dict[str, Scalar]:
-    """Return the timeouts whose defaults are too short for the network."""
-    longest_s = max(scenario.topology.round_trip(*pair) for pair in product(scenario.regions, repeat=2)) / 1e3
+def needed_timeouts(topology: Topology, regions: Sequence[str], defaults: object) -> dict[str, Scalar]:
+    """Return the timeouts whose defaults are too short for replicas in ``regions``."""
+    longest_s = max(topology.round_trip(*pair) for pair in product(regions, repeat=2)) / 1e3
     least_s = {name: math.ceil(10 * trips * longest_s) / 10 for name, trips in TIMEOUT_ROUND_TRIPS.items()}
     return {name: seconds for name, seconds in least_s.items() if getattr(defaults, name, math.inf) < seconds}
 
 
-def _require_tolerance(scenario: Scenario, spec: ProtocolSpec, options: dict[str, Scalar]) -> tuple[int, int]:
-    """Return how many regions, and how many replicas, may fail. Raises `ConfigurationError` if too few may."""
-    configuration = configuration_of(spec.name, scenario.placement, options)
-    validate_configuration(spec, configuration)
-    quorums, members = quorums_of(spec, configuration), configuration.members
-    by_region = [{member.replica for member in members if member.region == region} for region in scenario.regions]
-    replicas = _tolerated(quorums, [{member.replica} for member in members])
-    regions = replicas if len(by_region) == len(members) else _tolerated(quorums, by_region)
-    if regions < scenario.survive_regions or replicas < scenario.survive_replicas:
-        raise ConfigurationError(f"its quorums survive the loss of only {describe_losses(regions, replicas)}")
-    return regions, replicas
+def _failure_domains(scenario: Scenario) -> tuple[list[set[int]], list[set[int]]]:
+    """Return the replicas of each region, and each replica by itself."""
+    members = list(enumerate(scenario.placement, 1))
+    by_region = [{replica for replica, at in members if at == region} for region in scenario.regions]
+    return by_region, [{replica} for replica, _ in members]
 
 
-def _require_durability(scenario: Scenario, spec: ProtocolSpec, options: dict[str, Scalar]) -> str:
-    """Return `Candidate.sole_holder`. Raises `ConfigurationError` if a majority is safer, unless that is waived."""
-    configuration = configuration_of(spec.name, scenario.placement, options)
-    quorums, members = quorums_of(spec, configuration), configuration.members
-    by_region = [{member.replica for member in members if member.region == region} for region in scenario.regions]
-    for holder, groups in (("replica", [{member.replica} for member in members]), ("region", by_region)):
-        if len(groups) > 1 and any(map(quorums.phase2, groups)):
-            if holder not in scenario.waived and not any(map(Majority(configuration.replicas).phase2, groups)):
-                raise ConfigurationError(f"{_describe_exposure(holder)}; --survive-{holder}s 0 accepts that")
-            return holder
-    return ""
+def _tolerance(scenario: Scenario, quorums: Quorums) -> tuple[int, int]:
+    """Return how many regions, and how many replicas, may fail."""
+    by_region, by_replica = _failure_domains(scenario)
+    replicas = _tolerated(quorums, by_replica)
+    return replicas if len(by_region) == len(by_replica) else _tolerated(quorums, by_region), replicas
+
+
+def _sole_holder(scenario: Scenario, quorums: Quorums) -> str:
+    """Return `Candidate.sole_holder`."""
+    by_region, by_replica = _failure_domains(scenario)
+    holders = (("replica", by_replica), ("region", by_region))
+    return next((holder for holder, groups in holders if len(groups) > 1 and any(map(quorums.phase2, groups))), "")
 
 
 def _describe_exposure(holder: str) -> str:

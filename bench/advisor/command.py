@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import shutil
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import redirect_stdout
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -21,62 +22,35 @@ from bench.runs.runner import Settings, default_command
 from bench.suites.config import ClusterShape, SuiteError
 from bench.targets.base import TargetUnavailable
 from bench.targets.clusters import check_driver
-from bench.workloads.config import WorkloadError, load_workload
-from deploy.cli_options import ClusterTarget, cli_errors
+from bench.workloads.config import WorkloadError
+from deploy.cli_options import cli_errors
 from deploy.drivers import DriverError
+from deploy.drivers.docker import DEFAULT_IMAGE
 from deploy.drivers.engine import docker
+from deploy.hosts import HostsError, HostsFile
 from deploy.image import build_image, find_checkout
-from deploy.topology import Topology, TopologyError, load_topology
-from replica.consensus.registry import available
+from deploy.topology import Regions, TopologyError, format_topology, load_topology
 from replica.output import printable
 
-from .candidates import find_candidates
+from .candidates import Candidate
 from .deployment import procedures
-from .live import LiveCluster, inspect_cluster, topology_of
+from .live import inspect_cluster
 from .measurement import build_suite, summarize_runs
-from .prediction import predict
+from .network import Network, network_of_cluster, network_of_hosts
+from .prediction import predict_worst_failure
+from .question import Question, Request
 from .ranking import Entry, Ranking, rank, shortlist
 from .report import write_report
-from .scenario import Purpose, Scenario, parse_clients, place_replicas
+from .scenario import Scenario
 from .summary import Summary
+
+__all__ = ["Request", "run"]
 
 IMAGE: Final = "synod:advise"
 """Rebuilt for each measurement, so that it has this version's code. The default image may be in use by a cluster."""
 
 BUSY_CORES: Final = 0.5
 TERMINAL_REGIONS_MAX: Final = 5
-
-
-class Request(msgspec.Struct, frozen=True, kw_only=True):
-    """The command's options, which `bench.model.advise_options` describes."""
-
-    purpose: Purpose
-    target: ClusterTarget
-    topology: str | None
-    replicas: int | None
-    leader: str | None
-    workload: str | None
-    clients: str | None
-    users: int | None
-    rate: float
-    survive_regions: int | None
-    survive_replicas: int | None
-    trust_clocks: bool
-    sync_ms: float
-    protocols: tuple[str, ...]
-    measure: bool
-    top: int
-    measure_all: bool
-    seconds: float
-    repetitions: int
-    driver: str | None
-    image: str | None
-    into: Path | None
-
-    @property
-    def workload_name(self) -> str:
-        """The workload's name or file."""
-        return self.workload or ("team" if self.purpose == "metadata" else "uniform")
 
 
 @cli_errors()
@@ -86,7 +60,7 @@ def run(request: Request, *, as_json: bool) -> int:
     try:
         summary = _advise(request, directory)
         page = write_report(summary, directory)
-    except (ModelError, SuiteError, TopologyError, WorkloadError, OSError) as error:
+    except (HostsError, ModelError, SuiteError, TopologyError, WorkloadError, OSError) as error:
         raise click.ClickException(str(error)) from None
     if as_json:
         print_json(summary.to_json() | {"report": str(page)})
@@ -96,45 +70,67 @@ def run(request: Request, *, as_json: bool) -> int:
 
 
 def _advise(request: Request, directory: Path) -> Summary:
-    cluster, topology = _network(request)
-    scenario = _scenario(request, topology, cluster)
-    names = [name.strip() for text in request.protocols for name in text.split(",")]
-    candidates, dropped = find_candidates(scenario, dict.fromkeys(names or available()))
-    if not candidates:
-        raise ModelError("no protocol qualifies: " + "; ".join(f"{name}: {why}" for name, why in dropped.items()))
-    ranking = rank(
-        (Entry(candidate=candidate, predicted=predict(scenario, candidate)) for candidate in candidates), cluster
-    )
+    network = _network(request)
+    question, cluster = Question(request, network), network.cluster
+    scenario, ranking, dropped, notes = question.answer()
+    notes += question.describe_better_placement(ranking.recommended)
 
     directory.mkdir(parents=True, exist_ok=True)
     if request.measure:
         _claim(directory, scenario)
-    topology_name = request.topology or ""
-    if cluster is not None:
-        topology_name = str(directory / "measured-topology.toml")
-        Path(topology_name).write_text(tomli_w.dumps(msgspec.to_builtins(topology)), encoding="utf-8")
+    topology_of = partial(_write_topology, request, network, directory)
     runtime: dict[str, str] = {}
-    notes: list[str] = []
     if request.measure:
-        runtime, notes = _runtime(request)
-        shape = {"topology": topology_name, **runtime}
-        entries, runs = _measure(request, scenario, ranking, shape, directory)
-        ranking = rank(entries, cluster)
-        notes += _describe_runs(runs)
+        runtime, runtime_notes = _runtime(request)
+        entries, runs = _measure(request, scenario, ranking, runtime, directory=directory, topology_of=topology_of)
+        ranking = rank(entries, request.gain, cluster)
+        notes += [*runtime_notes, *_describe_runs(runs)]
+    chosen = ranking.recommended.candidate
+    scenario = msgspec.structs.replace(scenario, placement=chosen.placement)
     access = request.target.credentials() if cluster else None
     steps = procedures(
-        ranking.recommended.candidate,
-        replicas=len(scenario.placement),
-        topology=topology_name,
+        scenario,
+        chosen,
+        topology=topology_of(chosen),
         cluster=cluster,
-        runtime=_flags(runtime),
+        runtime=_flags({"image": request.image or ""} if request.hosts else runtime),
         tls=_flags({f"tls-{name}": getattr(access, name, "") for name in ("authority", "certificate", "key")}),
+        folder=str(request.target.folder or ""),
+        hosts=_write_hosts(network, directory) if network.hosts else "",
     )
     if cluster is not None and "" in cluster.declared_regions:
         notes.append("A replica that declares no region counts as one by itself, even if it shares a site with others.")
     if access is not None and access.token:
         notes.append("The commands need an admin token in SYNOD_TOKEN.")
-    return Summary(scenario=scenario, ranking=ranking, dropped=dropped, procedures=steps, run_notes=notes)
+    return Summary(
+        scenario=scenario,
+        ranking=ranking,
+        dropped=dropped,
+        procedures=steps,
+        gain=request.gain,
+        worst_failure=predict_worst_failure(scenario, chosen),
+        run_notes=notes,
+    )
+
+
+def _write_topology(request: Request, network: Network, directory: Path, candidate: Candidate) -> str:
+    """Return the name of a topology with the candidate's placement, and write it unless it is the user's."""
+    topology, name = network.topology, "measured-topology.toml"
+    if candidate.placed:
+        names = topology.regions.names
+        topology = msgspec.structs.replace(topology, regions=Regions(names, candidate.placement))
+        name = f"placement-{'-'.join(str(names.index(site) + 1) for site in candidate.placement)}.toml"
+    elif network.cluster is None and not network.hosts:
+        return request.topology or ""
+    (directory / name).write_text(format_topology(topology), encoding="utf-8")
+    return str(directory / name)
+
+
+def _write_hosts(network: Network, directory: Path) -> str:
+    """Write the hosts, each with the region that the advice knows it by."""
+    path = directory / "measured-hosts.toml"
+    path.write_text(tomli_w.dumps(msgspec.to_builtins(HostsFile(list(network.hosts)))), encoding="utf-8")
+    return str(path)
 
 
 def _claim(directory: Path, scenario: Scenario) -> None:
@@ -149,37 +145,25 @@ def _flags(values: dict[str, str]) -> list[str]:
     return [word for name, value in values.items() if value for word in (f"--{name}", value)]
 
 
-def _network(request: Request) -> tuple[LiveCluster | None, Topology]:
+def _network(request: Request) -> Network:
     declared, target = load_topology(request.topology) if request.topology else None, request.target
     if target.named:
-        if request.replicas is not None:
-            raise click.UsageError("--replicas cannot be combined with a running cluster, whose members are used")
+        if request.hosts:
+            raise click.UsageError("--hosts cannot be combined with a running cluster, whose links are measured")
+        if request.replicas is not None and not request.place:
+            raise click.UsageError("--replicas needs --place with a running cluster, whose members are used otherwise")
+        if request.place and declared is None and target.folder and (name := target.cluster().layout.topology):
+            own = load_topology(name)  # it has the sites that a local cluster can move to
+            declared = msgspec.structs.replace(own, regions=Regions(own.regions.names))
         cluster = inspect_cluster(target.endpoints or target.cluster().endpoints, target.credentials())
-        return cluster, topology_of(cluster, declared)
+        return network_of_cluster(cluster, declared)
+    if request.hosts:
+        return network_of_hosts(request.hosts, request.image or DEFAULT_IMAGE, declared)
     if declared is None:
-        raise click.UsageError("--for needs a network: give --topology, or the --endpoints of a running cluster")
-    return None, declared
-
-
-def _scenario(request: Request, topology: Topology, cluster: LiveCluster | None) -> Scenario:
-    placement = place_replicas(topology, len(cluster.regions) if cluster else request.replicas)
-    clients = parse_clients(request.clients, topology.regions.names)
-    regions, replicas = request.survive_regions, request.survive_replicas
-    return Scenario(
-        purpose=request.purpose,
-        topology=topology,
-        placement=placement,
-        clients=clients,
-        workload=load_workload(request.workload_name),
-        users=request.users or len(clients),
-        rate=request.rate,
-        survive_regions=int(2 * max(map(placement.count, placement)) < len(placement)) if regions is None else regions,
-        survive_replicas=int(len(placement) >= 3) if replicas is None else replicas,
-        sync_ms=request.sync_ms,
-        trust_clocks=request.trust_clocks,
-        waived=frozenset(noun for noun, count in (("region", regions), ("replica", replicas)) if count == 0),
-        leader=request.leader or "",
-    )
+        raise click.UsageError(
+            "--for needs a network: give --topology, --hosts, or the --endpoints of a running cluster"
+        )
+    return Network(topology=declared, stated=declared.regions.replicas)
 
 
 def _runtime(request: Request) -> tuple[dict[str, str], list[str]]:
@@ -201,7 +185,13 @@ def _runtime(request: Request) -> tuple[dict[str, str], list[str]]:
 
 
 def _measure(
-    request: Request, scenario: Scenario, ranking: Ranking, shape: dict[str, str], directory: Path
+    request: Request,
+    scenario: Scenario,
+    ranking: Ranking,
+    shape: dict[str, str],
+    *,
+    directory: Path,
+    topology_of: Callable[[Candidate], str],
 ) -> tuple[list[Entry], Sequence[RunResult]]:
     chosen = shortlist(ranking, len(ranking.entries) if request.measure_all else request.top)
     if not request.measure_all:
@@ -213,6 +203,7 @@ def _measure(
         cluster=shape,
         seconds=request.seconds,
         repetitions=request.repetitions,
+        topology_of=topology_of,
     )
     settings = Settings(directory=directory, command=default_command(), ceilings=False)
     with redirect_stdout(sys.stderr):
@@ -248,6 +239,8 @@ def _print(summary: Summary, page: Path) -> None:
     table = summary.ranking_table(summary.ranking.by_protocol, shown)
     print_table(table.title, table.columns, table.rows)
     lines = [*summary.notes(), "", summary.verdict(), "Its price:", *(f"  {line}" for line in summary.price())]
+    if alternatives := [f"  {line}" for line in summary.alternatives()]:
+        lines += ["Alternatives:", *alternatives]
     lines.append(f"Report: {page}")
     for procedure in summary.procedures:
         lines += [procedure.title + (":" if procedure.commands else "."), *(f"  {line}" for line in procedure.commands)]

@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from itertools import combinations
 from statistics import median
 from typing import Final
 
 import msgspec
 
-from bench.model import ModelError
 from deploy import admin
 from deploy.members import Members
-from deploy.topology import Regions, Topology
 
 SAMPLES: Final = 5
 MEASURE_TIMEOUT_S: Final = 4.0
@@ -58,36 +55,19 @@ def inspect_cluster(endpoints: Sequence[str], access: admin.Access) -> LiveClust
         leader=regions.get(status.leader, ""),
         regions=regions,
         declared_regions=frozenset(member.region for member in members),
-        round_trips_ms=_medians(regions, links),
+        round_trips_ms=medians(
+            (regions[replica], regions[peer], peers[peer])
+            for replica, peers in links.items()
+            for peer in peers.keys() & regions.keys()
+        ),
         feature_level=status.feature_level,
         installed=frozenset.intersection(*advertised),
     )
 
 
-def _medians(regions: Mapping[int, str], links: Mapping[int, dict[int, list[float]]]) -> dict[tuple[str, str], float]:
+def medians(links: Iterable[tuple[str, str, Sequence[float]]]) -> dict[tuple[str, str], float]:
+    """Return the median round trip of each pair of regions, from the samples of its links in both directions."""
     samples: dict[tuple[str, str], list[float]] = defaultdict(list)
-    for replica, peers in links.items():
-        for peer in peers.keys() & regions.keys():
-            one, other = sorted((regions[replica], regions[peer]))
-            samples[one, other] += peers[peer]
+    for one, other, times in links:
+        samples[min(one, other), max(one, other)] += times
     return {pair: round(median(times), 2) for pair, times in samples.items() if times}
-
-
-def topology_of(cluster: LiveCluster, declared: Topology | None) -> Topology:
-    """Return the measured topology. ``declared`` adds client regions and unmeasured links. Raises `ModelError`."""
-    placement = tuple(cluster.regions.values())
-    base = declared or Topology(Regions(tuple(dict.fromkeys(placement))))
-    if unknown := sorted(set(placement) - set(base.regions.names)):
-        raise ModelError(f"--topology lacks these regions of the cluster: {', '.join(unknown)}")
-    trips = dict(base.round_trip_ms)
-    for (one, other), trip_ms in cluster.round_trips_ms.items():
-        trips.pop(f"{other}.{one}", None)
-        trips[f"{one}.{other}"] = trip_ms
-    for one, other in combinations(base.regions.names, 2):
-        if not {f"{one}.{other}", f"{other}.{one}"} & trips.keys():
-            raise ModelError(
-                f"the round trip between {one} and {other} could not be measured: "
-                "start the replicas that are down, or declare it with --topology"
-            )
-    regions = Regions(names=base.regions.names, replicas=placement)
-    return msgspec.structs.replace(base, regions=regions, round_trip_ms=trips, summary="measured on a running cluster")

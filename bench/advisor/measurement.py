@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -54,25 +54,35 @@ def build_suite(
     cluster: Mapping[str, str],
     seconds: float,
     repetitions: int,
+    topology_of: Callable[[Candidate], str],
 ) -> Suite:
-    """Return a suite that runs each candidate healthy and, if that must be survived, without a region."""
+    """Return a suite that runs each candidate healthy and, if that must be survived, without a region.
+
+    ``topology_of`` returns the name of a topology that has a candidate's placement.
+    """
     load: dict[str, Any] = {"seconds": seconds, "warm_up_s": WARM_UP_S, "clients": dict(scenario.clients)}
     load |= {"in_flight": scenario.users} if scenario.workload.calls else {"loop": "open", "rate": scenario.rate}
-    common: dict[str, Any] = {"workload": workload, "cluster": {"replicas": len(scenario.placement), **cluster}}
+    common: dict[str, Any] = {
+        "workload": workload,
+        "cluster": {"replicas": len(candidates[0].placement), "topology": topology_of(candidates[0]), **cluster},
+    }
     experiments = {STEADY: common | {"title": "All regions up", "load": load}}
     targets = []
     for candidate in candidates:
         names = [STEADY]
         if scenario.survive_regions:
-            region = critical_region(scenario, candidate)
-            names.append(f"loss-{scenario.regions.index(region) + 1}")
+            region = critical_region(candidate)
+            regions = scenario.topology.regions.names if candidate.placed else candidate.regions
+            names.append(f"loss-{regions.index(region) + 1}")
             experiments[names[-1]] = common | {
                 "title": f"The replicas in {region} are killed",
                 "load": load | {"seconds": 1 + FAILOVER_S + max(2.0, seconds / 2)},
                 "faults": [{"kind": "kill", "region": region, "at_s": WARM_UP_S + 1}],
                 "repetitions": 1,
             }
-        shape = {"leader": candidate.leader, "options": candidate.cluster_options}
+        shape: dict[str, Any] = {"leader": candidate.leader, "options": candidate.cluster_options}
+        if candidate.placed:
+            shape |= {"replicas": len(candidate.placement), "topology": topology_of(candidate)}
         targets.append(
             {"protocol": candidate.protocol, "label": candidate.label, "cluster": shape, "experiments": names}
         )
@@ -93,7 +103,7 @@ def summarize_runs(scenario: Scenario, candidate: Candidate, all_runs: Sequence[
     if problem := next(filter(None, map(_problem, runs)), ""):
         return Measurement(problem=problem)
     steady = [run for run in runs if run.experiment == STEADY]
-    region = critical_region(scenario, candidate)
+    region = critical_region(candidate)
     loss = next((_loss(scenario, region, run) for run in runs if run.experiment != STEADY), None)
     if not steady or (scenario.survive_regions and loss is None):
         return Measurement(problem="its runs were skipped; the benchmark report says why")

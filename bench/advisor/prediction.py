@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import math
+from collections.abc import Collection, Mapping, Sequence
+from itertools import combinations
 from statistics import fmean
 from typing import Final
 
 import msgspec
 
-from bench.model.request_latency import LatencyModel, Overheads, Traffic, configuration_of
+from bench.model.request_latency import LatencyModel, Overheads, RequestLatency, Traffic, configuration_of
 
-from .call_costs import COSTS, MESSAGE_MS
+from .call_costs import COSTS, MESSAGE_MS, CallCost, mean_cost
 from .candidates import Candidate
 from .scenario import Scenario
 
@@ -18,6 +20,9 @@ LOCALITY: Final = 0.8
 """The fraction of operations on locally owned keys, in a workload with locality."""
 
 FIXED_POINT_STEPS: Final = 3
+
+FAILURES_MAX: Final = 130
+"""Combinations of one number of failed replicas that are tried: all those of nine replicas."""
 
 
 class CallLatencies(msgspec.Struct, frozen=True, kw_only=True):
@@ -39,82 +44,151 @@ def _weighted(values: Mapping[str, float], shares: Mapping[str, float]) -> float
     return fmean(values.values(), [shares[name] for name in values])
 
 
+class WorstFailure(msgspec.Struct, frozen=True, kw_only=True):
+    """The survivable failure after which calls are slowest."""
+
+    lost: tuple[str, ...]
+    """The region of each replica that is down."""
+    leader: str
+    """The region of the leader afterwards: of those that an election may pick, the worst."""
+    mean_ms: float
+    at_once: int
+    """The most regions or replicas that failed together. It is less than can be survived if there are very many."""
+
+
 def predict(scenario: Scenario, candidate: Candidate, *, lost: str = "") -> CallLatencies:
     """Predict the steady state, optionally without the replicas of the region ``lost``. Its clients remain.
 
     If an election decides where the leader is, the result is the mean over all its outcomes.
     """
-    leaders = [candidate.leader]
-    if candidate.leader_varies or (lost and lost == candidate.leader):
-        leaders = [region for region in scenario.regions if region != lost]
-    outcomes = [_with_leader(scenario, candidate, leader, lost).calls_ms for leader in leaders]
+    down = _replicas_in(candidate, [lost])
+    outcomes = [_with_leader(scenario, candidate, leader, down) for leader in _leaders(candidate, down)]
     means_ms = {
-        region: {call: fmean(outcome[region][call] for outcome in outcomes) for call in scenario.workload.shares}
+        region: {
+            call: fmean(COSTS[call].latency_ms(outcome[region]) for outcome in outcomes)
+            for call in scenario.workload.shares
+        }
         for region in scenario.clients
     }
     return weigh(scenario, means_ms)
 
 
-def _with_leader(scenario: Scenario, candidate: Candidate, leader: str, lost: str) -> CallLatencies:
-    configuration = configuration_of(candidate.protocol, scenario.placement, candidate.options)
-    overheads = Overheads(message_ms=MESSAGE_MS, sync_ms=scenario.sync_ms)
+def predict_mean_ms(scenario: Scenario, candidate: Candidate) -> float:
+    """Return only the mean of `predict`, which is cheaper."""
+    leaders = _leaders(candidate, frozenset())
+    return _mean_ms(scenario, [_with_leader(scenario, candidate, leader, frozenset()) for leader in leaders])
 
-    def under(rates: Mapping[str, float]) -> CallLatencies:
+
+def predict_worst_failure(scenario: Scenario, candidate: Candidate) -> WorstFailure | None:
+    """Try the losses of regions and of replicas that the candidate survives. Return None if there is none."""
+    failures: dict[tuple[str, ...], frozenset[int]] = {}  # replicas of one region are interchangeable
+    replicas, at_once = range(1, len(candidate.placement) + 1), 0
+    while at_once < candidate.survives_replicas and math.comb(len(replicas), at_once + 1) <= FAILURES_MAX:
+        at_once += 1
+        losses = list(map(frozenset, combinations(replicas, at_once)))
+        if at_once <= candidate.survives_regions:
+            losses += [_replicas_in(candidate, regions) for regions in combinations(candidate.regions, at_once)]
+        failures |= {tuple(sorted(candidate.placement[replica - 1] for replica in down)): down for down in losses}
+    outcomes = (
+        WorstFailure(
+            lost=lost,
+            leader=leader,
+            mean_ms=_mean_ms(scenario, [_with_leader(scenario, candidate, leader, down)]),
+            at_once=at_once,
+        )
+        for lost, down in failures.items()
+        for leader in _leaders(candidate, down)
+    )
+    return max(outcomes, key=lambda outcome: round(outcome.mean_ms, 6), default=None)
+
+
+def _replicas_in(candidate: Candidate, regions: Collection[str]) -> frozenset[int]:
+    return frozenset(replica for replica, region in enumerate(candidate.placement, 1) if region in regions)
+
+
+def _regions_up(candidate: Candidate, down: frozenset[int]) -> list[str]:
+    return list(dict.fromkeys(region for replica, region in enumerate(candidate.placement, 1) if replica not in down))
+
+
+def _leaders(candidate: Candidate, down: frozenset[int]) -> list[str]:
+    """Return the regions in which the leader may end up."""
+    regions = _regions_up(candidate, down)
+    is_elected = candidate.leader_varies or (candidate.leader and candidate.leader not in regions)
+    return regions if is_elected else [candidate.leader]
+
+
+def _with_leader(
+    scenario: Scenario, candidate: Candidate, leader: str, down: frozenset[int]
+) -> dict[str, RequestLatency]:
+    """Return the latency of each kind of request, by client region."""
+    configuration = configuration_of(candidate.protocol, candidate.placement, candidate.options)
+    regions = _regions_up(candidate, down)
+    overheads = Overheads(message_ms=MESSAGE_MS, sync_ms=scenario.sync_ms)
+    mean_call = mean_cost(scenario.workload.shares)
+
+    def under(rates: Mapping[str, float]) -> dict[str, RequestLatency]:
         model = LatencyModel(
             candidate.spec,
             configuration,
             scenario.topology,
             overheads=overheads,
-            traffic=_traffic(scenario, rates),
+            traffic=_traffic(scenario, mean_call, rates),
             leader=leader,
-            lost=lost,
+            down=down,
         )
-        return weigh(scenario, {region: _calls_ms(scenario, model, region, lost) for region in scenario.clients})
+        return {region: _requests(scenario, model, region, regions) for region in scenario.clients}
 
     if not scenario.workload.calls:
         return under({region: share * scenario.rate for region, share in scenario.clients.items()})
     # Users wait for their calls, so their rate and their latency depend on each other.
     latencies, users, pause_s = under({}), _users(scenario), scenario.workload.tracking.pause_s
     for _ in range(FIXED_POINT_STEPS):
-        latencies = under({region: users[region] / (pause_s + latencies.regions_ms[region] / 1e3) for region in users})
+        previous = latencies
+        latencies = under({at: users[at] / (pause_s + mean_call.latency_ms(previous[at]) / 1e3) for at in users})
+        if latencies == previous:
+            break
     return latencies
+
+
+def _mean_ms(scenario: Scenario, outcomes: Sequence[Mapping[str, RequestLatency]]) -> float:
+    mean_call, shares = mean_cost(scenario.workload.shares), scenario.clients.items()
+    return fmean(sum(share * mean_call.latency_ms(outcome[region]) for region, share in shares) for outcome in outcomes)
 
 
 def predict_loss(scenario: Scenario, candidate: Candidate) -> float | None:
     """Return the mean latency without `critical_region`; None if that is an outage."""
     if not candidate.survives_regions:
         return None
-    return predict(scenario, candidate, lost=critical_region(scenario, candidate)).mean_ms
+    return predict(scenario, candidate, lost=critical_region(candidate)).mean_ms
 
 
-def critical_region(scenario: Scenario, candidate: Candidate) -> str:
+def critical_region(candidate: Candidate) -> str:
     """Return the region whose loss is tried: the leader's, or else the first, which has a chain's head."""
-    return candidate.leader or scenario.placement[0]
+    return candidate.leader or candidate.placement[0]
 
 
-def _calls_ms(scenario: Scenario, model: LatencyModel, region: str, lost: str) -> dict[str, float]:
-    gateway_ms = 0.0
-    if scenario.purpose == "etcd":  # the nearest replica makes the requests for the client
-        trips = ((scenario.topology.round_trip(region, other), other) for other in scenario.regions if other != lost)
-        gateway_ms, region = min(trips)
-    requests = model.latency(region)
-    return {
-        call: COSTS[call].latency_ms(requests) + COSTS[call].trips * gateway_ms for call in scenario.workload.shares
-    }
+def _requests(scenario: Scenario, model: LatencyModel, region: str, regions_up: Sequence[str]) -> RequestLatency:
+    if scenario.purpose != "etcd":
+        return model.latency(region)
+    gateway = min(regions_up, key=lambda other: scenario.topology.round_trip(region, other))
+    requests, gateway_ms = model.latency(gateway), scenario.topology.round_trip(region, gateway)
+    return RequestLatency(  # the nearest replica makes the requests for the client
+        write_ms=requests.write_ms + gateway_ms,
+        read_ms=requests.read_ms + gateway_ms,
+        local_read_ms=requests.local_read_ms + gateway_ms,
+    )
 
 
 def _users(scenario: Scenario) -> dict[str, float]:
     return {region: max(1.0, share * scenario.users) for region, share in scenario.clients.items()}
 
 
-def _traffic(scenario: Scenario, call_rates: Mapping[str, float]) -> Traffic:
+def _traffic(scenario: Scenario, mean_call: CallCost, call_rates: Mapping[str, float]) -> Traffic:
     workload = scenario.workload
-    writes = sum(share * COSTS[call].writes for call, share in workload.shares.items())
-    reads = sum(share * COSTS[call].reads for call, share in workload.shares.items())
     conflict = workload.conflict.percent / 100 if workload.conflict else 0.0
     return Traffic(
-        writes={region: rate * writes for region, rate in call_rates.items()},
-        reads={region: rate * reads for region, rate in call_rates.items()},
+        writes={region: rate * mean_call.writes for region, rate in call_rates.items()},
+        reads={region: rate * mean_call.reads for region, rate in call_rates.items()},
         callers=_users(scenario) if workload.calls else {},
         conflict=conflict,
         locality=1 - conflict if workload.conflict else LOCALITY if workload.locality else 0.0,

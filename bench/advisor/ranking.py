@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Sequence
+from itertools import takewhile
 from typing import Final
 
 import msgspec
@@ -22,6 +24,17 @@ TIE_MS: Final = 1.0
 """Latencies that differ by less than `TIE_SHARE`, or by less than this, are always tied."""
 
 DEFAULT_PROTOCOL: Final = "multipaxos"
+
+
+class MinimumGain(msgspec.Struct, frozen=True, kw_only=True):
+    """What a candidate must save, both in proportion and in time, to be worth giving something up."""
+
+    percent: float
+    ms: float
+
+    def is_met(self, latency_ms: float, baseline_ms: float) -> bool:
+        """Return True if ``latency_ms`` is that much below ``baseline_ms``."""
+        return baseline_ms - latency_ms >= max(self.ms, self.percent / 100 * baseline_ms)
 
 
 class Entry(msgspec.Struct, frozen=True, kw_only=True):
@@ -47,8 +60,12 @@ class Ranking(msgspec.Struct, frozen=True, kw_only=True):
 
     entries: list[Entry]
     tied: list[Entry]
-    """The fastest entry, and those that cannot be told from it."""
+    """The fastest entry that may be recommended, and those that may be and cannot be told from it."""
     recommended: Entry
+    baseline: Entry | None
+    """The fastest entry that gives nothing up: MultiPaxos with majorities, unless that was left out or is slower."""
+    alternatives: list[Entry]
+    """For each protocol, the fastest entry that beats the baseline and the recommendation, but gains too little."""
 
     @property
     def by_protocol(self) -> list[Entry]:
@@ -58,7 +75,7 @@ class Ranking(msgspec.Struct, frozen=True, kw_only=True):
         return [entry for entry in self.entries if chosen[entry.candidate.protocol] is entry]
 
 
-def rank(entries: Iterable[Entry], cluster: LiveCluster | None = None) -> Ranking:
+def rank(entries: Iterable[Entry], gain: MinimumGain, cluster: LiveCluster | None = None) -> Ranking:
     """Rank at least one entry. Raises `ModelError` if some ran, and all of those are disqualified."""
 
     def order(entry: Entry) -> tuple[bool, bool, float, bool]:
@@ -68,51 +85,70 @@ def rank(entries: Iterable[Entry], cluster: LiveCluster | None = None) -> Rankin
     ordered = sorted(entries, key=order)
     if ordered[0].measurement.latencies is None and (problem := ordered[-1].measurement.problem):
         raise ModelError(f"no recommendation: no candidate passed its runs ({ordered[-1].candidate.label}: {problem})")
-    tied = [entry for entry in ordered if _is_tied(entry, ordered[0])]
-    return Ranking(entries=ordered, tied=tied, recommended=_break_tie(tied, cluster))
+    measured = ordered[0].measurement.latencies is not None
+    comparable = [entry for entry in ordered if entry.measurement.latencies is not None or not measured]
+    baseline = next((entry for entry in comparable if not entry.candidate.concessions), None)
+    eligible = [entry for entry in comparable if baseline is None or _is_worth_it(entry, baseline, gain)]
+    tied = [entry for entry in eligible if _is_close(entry, eligible[0]) or _is_noise(entry, eligible[0])]
+    recommended = _break_tie(tied, cluster)
+    faster = takewhile(lambda entry: entry is not eligible[0], comparable)
+    alternatives = {entry.candidate.protocol: entry for entry in reversed(list(faster))}
+    return Ranking(
+        entries=ordered,
+        tied=tied,
+        recommended=recommended,
+        baseline=baseline,
+        alternatives=sorted(alternatives.values(), key=order),
+    )
 
 
 def shortlist(ranking: Ranking, count: int) -> list[Entry]:
-    """Return the entries to measure: the recommended one, and the best of other protocols.
+    """Return the entries to measure: the recommended one, the baseline, and the best of other protocols.
 
     Protocols with the same prediction take the same message paths, so they come after those that differ. Total-order
     protocols with a rough prediction are added to ``count``, since only a run can rank them.
     """
     distinct, repeated = [ranking.recommended], []
+    if ranking.baseline is not None and ranking.recommended.candidate.concessions:
+        distinct.append(ranking.baseline)
     for entry in ranking.by_protocol:
         if all(entry.predicted != other.predicted for other in distinct):
             distinct.append(entry)
-        elif entry is not ranking.recommended:
+        elif entry not in distinct:
             repeated.append(entry)
     ordered = distinct + repeated
     unknown = [entry for entry in ordered[count:] if entry.rough and entry.candidate.spec.capabilities.total_order]
     return ordered[:count] + unknown
 
 
-def _is_close(latency_ms: float, best_ms: float) -> bool:
-    return latency_ms - best_ms <= max(TIE_MS, TIE_SHARE * best_ms)
-
-
-def _is_tied(entry: Entry, best: Entry) -> bool:
-    own, others = entry.measurement.repetitions_ms, best.measurement.repetitions_ms
-    if others and not own:
-        return False
-    if _is_close(entry.latencies.mean_ms, best.latencies.mean_ms):
+def _is_worth_it(entry: Entry, baseline: Entry, gain: MinimumGain) -> bool:
+    if not entry.candidate.concessions:
         return True
+    return gain.is_met(entry.latencies.mean_ms, baseline.latencies.mean_ms) and not _is_noise(baseline, entry)
+
+
+def _is_close(entry: Entry, best: Entry) -> bool:
+    best_ms = best.latencies.mean_ms
+    return round(entry.latencies.mean_ms - best_ms, 6) <= max(TIE_MS, TIE_SHARE * best_ms)
+
+
+def _is_noise(slower: Entry, faster: Entry) -> bool:
+    """Return True if both ran, and their repetitions do not show that one is slower."""
+    own, others = slower.measurement.repetitions_ms, faster.measurement.repetitions_ms
     slowdown = ratio([(own[repetition], others[repetition]) for repetition in own.keys() & others.keys()])
     return slowdown is not None and (slowdown.low is None or slowdown.low <= 1)
 
 
 def _break_tie(tied: Sequence[Entry], cluster: LiveCluster | None) -> Entry:
-    """Prefer the best predictions, then no change, fewer drawbacks, more fault tolerance and the default protocol."""
-    best_ms = min(entry.predicted.mean_ms for entry in tied)
+    """Prefer no change, fewer drawbacks, fewer new replicas, more fault tolerance, and the default protocol."""
+    members = Counter(cluster.regions.values() if cluster else ())
 
     def reluctance(entry: Entry) -> tuple[int, ...]:
         candidate = entry.candidate
         return (
-            not _is_close(entry.predicted.mean_ms, best_ms),
             cluster is None or not is_running(candidate, cluster),
             len(candidate.drawbacks),
+            (Counter(candidate.placement) - members).total(),
             -candidate.survives_replicas,
             cluster is None or candidate.protocol != cluster.protocol,
             candidate.protocol != DEFAULT_PROTOCOL,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, Literal, TypeAlias
 
 import msgspec
@@ -24,7 +24,7 @@ class Scenario(msgspec.Struct, frozen=True, kw_only=True):
     purpose: Purpose
     topology: Topology
     placement: tuple[str, ...]
-    """The region of each replica, in id order."""
+    """The region of each replica, in id order. Empty while `--place` has not chosen them."""
     clients: Mapping[str, float]
     """Each region's share of the clients. The shares are positive and sum to 1."""
     workload: Workload
@@ -40,6 +40,7 @@ class Scenario(msgspec.Struct, frozen=True, kw_only=True):
     """Has "region" or "replica" if the user has said that the loss of one need not be survived."""
     leader: str = ""
     """The only region to consider for a leader; empty for all."""
+    no_leader_in: frozenset[str] = frozenset()
 
     def __post_init__(self) -> None:
         if "" in self.topology.regions.names:
@@ -47,10 +48,14 @@ class Scenario(msgspec.Struct, frozen=True, kw_only=True):
         if bool(self.workload.calls) != (self.purpose == "metadata"):
             wanted = "a mix of metadata calls, such as team" if self.purpose == "metadata" else "key-value operations"
             raise ModelError(f"--workload: --for {self.purpose} needs {wanted}, which {self.workload.name} is not")
-        if self.leader and self.leader not in self.placement:
-            raise ModelError(f"--leader: there is no replica in {self.leader!r} (only in {', '.join(self.regions)})")
+        if self.leader in self.no_leader_in:
+            raise ModelError(f"--leader and --no-leader-in both name {self.leader}")
         if self.workload.calls and self.users < len(self.clients):
             raise ModelError(f"--users: {len(self.clients)} client regions need at least as many users")
+        if not self.placement:
+            return
+        if self.leader and self.leader not in self.placement:
+            raise ModelError(f"--leader: there is no replica in {self.leader!r} (only in {', '.join(self.regions)})")
         for noun, lost, count in (
             ("regions", self.survive_regions, len(self.regions)),
             ("replicas", self.survive_replicas, len(self.placement)),
@@ -62,6 +67,19 @@ class Scenario(msgspec.Struct, frozen=True, kw_only=True):
     def regions(self) -> tuple[str, ...]:
         """The regions that have replicas."""
         return tuple(dict.fromkeys(self.placement))
+
+    def may_lead(self, region: str) -> bool:
+        """Return True if ``region`` may be the leader's region."""
+        return self.leader in {"", region} and region not in self.no_leader_in
+
+
+def parse_sites(option: str, texts: Iterable[str], regions: Sequence[str]) -> frozenset[str]:
+    """Return the regions that a repeated or comma-separated ``option`` names. Raises `ModelError`."""
+    names = [name for text in texts for name in ([text] if text in regions else map(str.strip, text.split(",")))]
+    for name in names:
+        if name not in regions:
+            raise ModelError(f"{option}: the topology has no region {name!r} (available: {', '.join(regions)})")
+    return frozenset(names)
 
 
 def place_replicas(topology: Topology, replicas: int | None) -> tuple[str, ...]:

@@ -10,8 +10,8 @@ import msgspec
 
 from .candidates import describe_losses
 from .deployment import Procedure
-from .prediction import critical_region, predict_loss
-from .ranking import Entry, Ranking
+from .prediction import WorstFailure, critical_region, predict_loss
+from .ranking import Entry, MinimumGain, Ranking
 from .scenario import Scenario
 
 
@@ -30,6 +30,8 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     ranking: Ranking
     dropped: Mapping[str, str]
     procedures: Sequence[Procedure]
+    gain: MinimumGain
+    worst_failure: WorstFailure | None
     run_notes: Sequence[str] = ()
 
     @property
@@ -47,9 +49,10 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
         load = f"{scenario.users} users (--users)" if scenario.workload.calls else f"{scenario.rate:g}/s (--rate)"
         clients = ", ".join(f"{region} {share:.0%}" for region, share in scenario.clients.items())
         losses = describe_losses(scenario.survive_regions, scenario.survive_replicas)
+        chosen = " (--place)" if self.ranking.recommended.candidate.placed else ""
         return [
             f"For {scenario.purpose}: {scenario.workload.name} (--workload), {load}, in {clients} (--clients).",
-            f"Replicas in {', '.join(scenario.placement)}; a sync takes {scenario.sync_ms:g} ms (--sync-ms).",
+            f"Replicas in {', '.join(scenario.placement)}{chosen}; a sync takes {scenario.sync_ms:g} ms (--sync-ms).",
             f"Must survive the loss of {losses} (--survive-regions, --survive-replicas).",
         ]
 
@@ -96,15 +99,37 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
         call, call_ms = max(latencies.calls_ms[region].items(), key=lambda item: item[1])
         yield f"Clients in {region} wait longest: {region_ms:.0f} ms a call, {call_ms:.0f} ms for {call}."
         yield f"It survives the loss of {describe_losses(candidate.survives_regions, candidate.survives_replicas)}."
+        if (baseline := self.ranking.baseline) is not None and candidate.concessions:
+            yield f"It saves {_describe_gain(chosen, baseline)}, which is enough to accept the drawbacks below."
         if (loss := chosen.measurement.loss) is not None:
             yield (
                 f"When {loss.region} was lost, {loss.failed_calls} calls failed and the slowest took "
                 f"{loss.slowest_ms / 1e3:.1f} s; afterwards a call took {loss.mean_ms:.0f} ms."
             )
-        elif (without_ms := predict_loss(self.scenario, candidate)) is not None:
-            lost = critical_region(self.scenario, candidate)
-            yield f"Without the replicas in {lost}, a call takes {without_ms:.0f} ms after the failover."
+        if (worst := self.worst_failure) is not None:
+            scope = "that it survives" if worst.at_once == candidate.survives_replicas else f"of up to {worst.at_once}"
+            elected = f", if the next leader is in {worst.leader}" if worst.leader != candidate.leader else ""
+            yield (
+                f"The worst failure {scope} is the loss of the replica{'s' * (len(worst.lost) > 1)} in "
+                f"{', '.join(worst.lost)}: a call is then predicted to take {worst.mean_ms:.0f} ms{elected}."
+            )
         yield from (f"{drawback}." for drawback in candidate.drawbacks)
+
+    def alternatives(self) -> Iterator[str]:
+        """Yield the faster candidates that gain too little, each with its price."""
+        baseline = self.ranking.baseline
+        if baseline is None or not self.ranking.alternatives:
+            return
+        for entry in self.ranking.alternatives:
+            price = " ".join(f"{concession}." for concession in entry.candidate.concessions)
+            noise = ", within the noise of the runs" * self.gain.is_met(
+                entry.latencies.mean_ms, baseline.latencies.mean_ms
+            )
+            yield f"{entry.candidate.label} saves {_describe_gain(entry, baseline)}{noise}. {price}"
+        yield (
+            f"To be recommended, these must save both {self.gain.percent:g} % (--min-gain-percent) "
+            f"and {self.gain.ms:g} ms (--min-gain-ms)."
+        )
 
     def ranking_table(self, entries: Sequence[Entry], regions: Sequence[str]) -> Table:
         """Return the entries' mean latencies, overall and in ``regions``."""
@@ -125,9 +150,11 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
         return Table("Mean latency of a call, in ms", columns, rows)
 
     def mark(self, entry: Entry) -> str:
-        """Return "best", "tie", "dropped" or ""."""
+        """Return "best", "tie", "alternative", "dropped" or ""."""
         if entry in self.ranking.tied:
             return "tie" if len(self.ranking.tied) > 1 else "best"
+        if entry in self.ranking.alternatives:
+            return "alternative"
         return "dropped" if entry.measurement.problem else ""
 
     def loss_table(self) -> Table:
@@ -139,7 +166,7 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
             if self.measured:
                 figures += [loss.mean_ms, loss.pause_ms, loss.slowest_ms, loss.failed_calls] if loss else [None] * 4
             cells = ["–" if figure is None else f"{figure:.0f}" for figure in figures]
-            rows.append([candidate.label, critical_region(self.scenario, candidate), *cells])
+            rows.append([candidate.label, critical_region(candidate), *cells])
         measured = ["measured", "pause", "slowest call", "failed calls"] if self.measured else []
         return Table("After the loss of a region, in ms", ["configuration", "lost", "predicted", *measured], rows)
 
@@ -167,18 +194,34 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
         def describe(entry: Entry) -> dict[str, Any]:
             fields = msgspec.structs.asdict(entry.candidate)
             del fields["spec"]
-            flags = {"tied": entry in self.ranking.tied, "rough": entry.rough}
+            flags = {
+                "tied": entry in self.ranking.tied,
+                "rough": entry.rough,
+                "concessions": entry.candidate.concessions,
+            }
             return fields | flags | {"predicted": entry.predicted, "measured": entry.measurement}
 
         return {
             "scenario": self.scenario,
             "recommended": describe(self.ranking.recommended),
             "price": list(self.price()),
+            "worst_failure": self.worst_failure,
+            "baseline": self.ranking.baseline and describe(self.ranking.baseline),
+            "minimum_gain": self.gain,
+            "alternatives": list(map(describe, self.ranking.alternatives)),
             "procedures": self.procedures,
             "ranking": list(map(describe, self.ranking.entries)),
             "dropped": self.dropped,
             "notes": list(self.notes()),
         }
+
+
+def _describe_gain(entry: Entry, baseline: Entry) -> str:
+    baseline_ms = baseline.latencies.mean_ms
+    gain_ms = baseline_ms - entry.latencies.mean_ms
+    return (
+        f"{gain_ms:.1f} ms ({gain_ms / baseline_ms:.0%}) of the {baseline_ms:.1f} ms of {baseline.candidate.protocol}"
+    )
 
 
 def _measured_text(entry: Entry) -> str:

@@ -43,6 +43,34 @@ _OPTIONS: Final = (
         )
         for noun in ("regions", "replicas")
     ),
+    click.option("--place", is_flag=True, help="Also choose the number of replicas and their sites."),
+    *(
+        click.option(flag, name, multiple=True, metavar="REGION", help=f"{text}; may be repeated or comma-separated.")
+        for flag, name, text in (
+            ("--require-site", "required", "With --place: put a replica here"),
+            ("--exclude-site", "excluded", "With --place: put no replica here"),
+            ("--no-leader-in", "no_leader_in", "Never choose this as the leader's region"),
+        )
+    ),
+    click.option(
+        "--hosts",
+        type=click.Path(dir_okay=False),
+        help="Measure the round trips between the machines that this file lists.",
+    ),
+    click.option(
+        "--min-gain-percent",
+        type=NumberRange(min=0, max=100),
+        default=20.0,
+        show_default=True,
+        help="Share of MultiPaxos's latency that a candidate with drawbacks must save to be recommended.",
+    ),
+    click.option(
+        "--min-gain-ms",
+        type=NumberRange(min=0, max=1e6),
+        default=10.0,
+        show_default=True,
+        help="Time that it must also save on each call.",
+    ),
     click.option(
         "--trust-clocks/--no-trust-clocks",
         default=True,
@@ -72,7 +100,9 @@ _OPTIONS: Final = (
     click.option(
         "--driver", type=click.Choice(sorted(DRIVERS)), help="Where to measure.  [default: docker, or else process]"
     ),
-    click.option("--image", help="Container image to measure.  [default: built from this installation]"),
+    click.option(
+        "--image", help="Container image for --measure and --hosts.  [default: built here; synod:local for --hosts]"
+    ),
     click.option("--into", type=OutputPath(directory=True), help="Report directory.  [default: results/advice-TIME]"),
     target_options,
 )
@@ -101,8 +131,11 @@ def reject_unused_options() -> None:
     reject(TREE_ONLY, "belongs to the decision tree; with --for, use --workload and --survive-regions")
     reject({"rate" if values["purpose"] == "metadata" else "users"}, f"does not apply to --for {values['purpose']}")
     if not values["measure"]:
-        reject({"top", "measure_all", "seconds", "repetitions", "driver", "image"}, "needs --measure")
+        reject({"top", "measure_all", "seconds", "repetitions", "driver"}, "needs --measure")
+        reject(() if values["hosts"] else {"image"}, "needs --measure or --hosts")
+    if not values["place"]:
+        reject({"required", "excluded"}, "needs --place")
     if values["measure_all"]:
         reject({"top"}, "cannot be combined with --all")
-    if values["driver"] not in {None, "docker"}:
+    if values["driver"] not in {None, "docker"} and not values["hosts"]:
         reject({"image"}, "needs --driver docker")

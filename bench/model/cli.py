@@ -84,7 +84,7 @@ def figures(out: Path, as_json: bool) -> None:
 @click.option("--dynamic/--static", default=None, help="Does the locality change over time?")
 @click.option("--region-failure/--no-region-failure", default=None, help="Must the data survive the loss of a region?")
 @click.option(
-    "--topology", default=None, help="A topology by name, or a .toml file; the tree's default: a LAN or wan5."
+    "--topology", default=None, help="A name, a .toml file or a table of pings; the tree's default: a LAN or wan5."
 )
 @click.option("--replicas", type=int, default=None, help="Cluster size; default: one per region, at least three.")
 @click.option(
@@ -99,8 +99,9 @@ def figures(out: Path, as_json: bool) -> None:
 def advise(*, as_json: bool, **options: Any) -> None:
     """Recommend a protocol for a workload on a network.
 
-    With --for, rank the protocols that have the needed capabilities, their leader regions and their quorums. End with
-    one recommendation, its price, a report and the commands that deploy it. A running cluster is only inspected.
+    With --for, rank the protocols that have the needed capabilities, their leader regions and their quorums, and
+    with --place their replicas' sites. End with one recommendation, its price, a report and the commands that deploy
+    it. A running cluster is only inspected.
 
     Without --for, follow the decision tree of the SIGMOD 2019 study (the options from --consensus on), and prompt for
     answers that the flags leave open.

@@ -26,7 +26,7 @@ __all__ = ["predict"]
 @click.command()
 @click.option("--protocol", required=True, help="Protocol name.")
 @click.option("--replicas", type=int, default=3, show_default=True, help="Cluster size.")
-@click.option("--topology", default=None, help="A built-in topology or a .toml file; default: everything on loopback.")
+@click.option("--topology", default=None, help="A topology's name, .toml file or table of pings; default: loopback.")
 @click.option("--leader", default=None, help="The leader's region; default: the first.")
 @click.option(
     "--workload", default=None, help="Workload name or file that supplies the write fraction, value size and conflicts."

@@ -104,18 +104,27 @@ class LatencyModel:
         traffic: Traffic,
         leader: str = "",
         lost: str = "",
+        down: AbstractSet[int] = frozenset(),
     ) -> None:
-        """``leader`` is the leader's region, by default the first. The replicas in the region ``lost`` are down."""
+        """``leader`` is the leader's region, by default the first.
+
+        The replicas in the region ``lost`` are down, and so are those with an id in ``down``.
+        """
         self._name = spec.name
         self._capabilities = spec.offers(parse_options(spec, configuration.options))
         self._quorums = quorums_of(spec, configuration)
         self._size = len(configuration.members)
         self._topology, self._overheads, self._traffic = topology, overheads, traffic
         self._regions = {
-            member.replica: member.region for member in configuration.members if not lost or member.region != lost
+            member.replica: member.region
+            for member in configuration.members
+            if (not lost or member.region != lost) and member.replica not in down
         }
         self._leader = min(self._regions, key=lambda replica: self._regions[replica] != leader)
         self._decisions_ms: dict[int, float] = {}
+        # These two halve the CPU time of a search for a placement in 20 sites.
+        self._commands_ms: dict[int, float] = {}
+        self._nearest_to: dict[str, int] = {}
 
     def latency(self, region: str) -> RequestLatency:
         """Return the latencies of a client in ``region``; infinite without a quorum."""
@@ -141,24 +150,31 @@ class LatencyModel:
     # ------------------------------------------------------------------------------------------------ links and quorums
 
     def _nearest(self, region: str) -> int:
-        return min(self._regions, key=lambda replica: self._client_trip_ms(region, replica))
+        if region not in self._nearest_to:
+            self._nearest_to[region] = min(self._regions, key=lambda replica: self._client_trip_ms(region, replica))
+        return self._nearest_to[region]
 
     def _client_trip_ms(self, region: str, replica: int) -> float:
         return self._topology.round_trip(region, self._regions[replica]) + 2 * self._overheads.message_ms
 
     def _hop_ms(self, sender: int, receiver: int) -> float:
-        return 0.0 if sender == receiver else self._client_trip_ms(self._regions[sender], receiver) / 2
+        if sender == receiver:
+            return 0.0
+        return self._topology.delay(self._regions[sender], self._regions[receiver]) + self._overheads.message_ms
+
+    def _trip_ms(self, one: int, other: int) -> float:
+        return 0.0 if one == other else self._client_trip_ms(self._regions[one], other)
 
     def _farthest_trip_ms(self, replica: int) -> float:
-        return max(2 * self._hop_ms(replica, peer) for peer in self._regions)
+        return max(self._trip_ms(replica, peer) for peer in self._regions)
 
     def _quorum_ms(self, replica: int, suffices: Callable[[AbstractSet[int]], bool]) -> float:
         """Return the time until the replies to a broadcast suffice."""
         replied: set[int] = set()
-        for hop_ms, peer in sorted((self._hop_ms(replica, peer), peer) for peer in self._regions):
+        for trip_ms, peer in sorted((self._trip_ms(replica, peer), peer) for peer in self._regions):
             replied.add(peer)
             if suffices(replied):
-                return 2 * hop_ms
+                return trip_ms
         return math.inf
 
     def _decision_ms(self, replica: int) -> float:
@@ -168,8 +184,12 @@ class LatencyModel:
         return self._decisions_ms[replica]
 
     def _arrivals(self, *rates: Mapping[str, float]) -> list[tuple[int, float]]:
-        """Return the replica and the rate of each source of requests."""
-        return [(self._nearest(region), rate) for by_region in rates for region, rate in by_region.items()]
+        """Return each replica that gets requests, with their rate."""
+        by_replica = dict.fromkeys(self._regions, 0.0)
+        for by_region in rates:
+            for region, rate in by_region.items():
+                by_replica[self._nearest(region)] += rate
+        return [(replica, rate) for replica, rate in by_replica.items() if rate]
 
     # ------------------------------------------------------------------------------------------------------- one leader
 
@@ -194,13 +214,18 @@ class LatencyModel:
 
     def _read_index_ms(self, reader: int) -> float:
         """Return the time to obtain a read index. A follower's request counts as its acknowledgement."""
-        trip_ms = 2 * self._hop_ms(reader, self._leader)
+        trip_ms = self._trip_ms(reader, self._leader)
         return trip_ms + self._quorum_ms(self._leader, lambda acks: self._quorums.meets_every_phase1({reader, *acks}))
 
     # --------------------------------------------------------------------------------------------- any replica proposes
 
     def _command_ms(self, replica: int) -> float:
         """Return the time from a command's arrival at ``replica`` to its execution there."""
+        if replica not in self._commands_ms:
+            self._commands_ms[replica] = self._compute_command_ms(replica)
+        return self._commands_ms[replica]
+
+    def _compute_command_ms(self, replica: int) -> float:
         formulas = {
             "chain": self._chain_ms,
             "craq": self._chain_ms,
@@ -257,7 +282,7 @@ class LatencyModel:
         sequencer = self._leader
         ordered_ms = self._relayed_ms(replica, sequencer, replica)
         if self._size <= 3:  # the sequencer's vote and the local one are a majority
-            ordered_ms = 2 * self._hop_ms(replica, sequencer) + self._overheads.sync_ms
+            ordered_ms = self._trip_ms(replica, sequencer) + self._overheads.sync_ms
         predecessors = []
         for origin, rate in self._arrivals(self._traffic.writes, self._traffic.reads):
             proposed_ms = self._hop_ms(replica, sequencer) - self._hop_ms(origin, sequencer)

@@ -32,12 +32,11 @@ from bench.shaping import shaped_port, shaped_url
 from deploy import Cluster, ClusterError, admin
 from deploy.drivers import hosts
 from deploy.layout import ReplicaLayout
-from deploy.topology import Topology, load_topology
+from deploy.topology import Topology, is_topology_file, load_topology
 from replica.client.port import ClientStream, Port, PortOptions, StreamLost
 from replica.client.transport.grpc import GrpcPort
 from replica.kv.batches import encode_operations
 from replica.kv.operations import Get
-from replica.textfiles import is_toml_name
 from replica.wire.typed import WIRE_VERSION, ClientFrame, Consistency, Hello, Read
 
 __all__ = ["Shaper", "compare", "check_links", "round_trips"]
@@ -111,9 +110,9 @@ class Shaper:
 
     def _path(self) -> str:
         """Return the topology's name or absolute path, valid from any working directory."""
-        if self._cluster.layout.hosts and is_toml_name(self._name):
+        if self._cluster.layout.hosts and is_topology_file(self._name):
             return hosts.TOPOLOGY
-        return str(Path(self._name).resolve()) if is_toml_name(self._name) else self._name
+        return str(Path(self._name).resolve()) if is_topology_file(self._name) else self._name
 
     async def measure(self) -> Network:
         """Measure every link and compare it with the topology."""

@@ -130,7 +130,7 @@ class ClusterShape(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     replicas: int = 3
     """Number of replicas."""
     topology: str = ""
-    """A built-in topology or a .toml file; empty for plain loopback."""
+    """A built-in topology, a .toml file or a table of pings; empty for plain loopback."""
     leader: str = ""
     """The region to which leadership is transferred before each run. Empty: the first region, best effort. Ignored by
     protocols without a single leader. With ``options.leader_region`` instead, it also returns there after a fault.

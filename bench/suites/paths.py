@@ -6,6 +6,7 @@ import os
 from pathlib import Path
 from typing import Any, Final
 
+from deploy.topology import is_topology_file
 from replica.textfiles import is_toml_name
 
 FILE_FIELDS: Final = frozenset({"workload", "topology", "hosts", "protocol"})
@@ -28,7 +29,8 @@ def resolve_paths(value: Any, directory: Path, field: str = "") -> Any:
     if field == "protocol":
         path, _, attribute = value.rpartition(":")
         return f"{_locate(path, directory)}:{attribute}" if path.endswith(".py") else value
-    return _locate(value, directory) if field == "hosts" or is_toml_name(value) else value
+    is_file = is_topology_file(value) if field == "topology" else field == "hosts" or is_toml_name(value)
+    return _locate(value, directory) if is_file else value
 
 
 def _locate(name: str, directory: Path) -> str:

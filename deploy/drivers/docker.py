@@ -33,9 +33,9 @@ from deploy.drivers.base import HOST, Driver, DriverError, routed_subnets
 from deploy.drivers.engine import docker, docker_command, run
 from deploy.layout import ClusterLayout, PlaceLayout, ReplicaLayout
 from deploy.node_config import render
+from deploy.topology import is_topology_file
 from replica.addresses import split_address
 from replica.consensus.registry import BUILT_IN
-from replica.textfiles import is_toml_name
 
 DEFAULT_IMAGE: Final = "synod:local"
 LABEL: Final = "synod.cluster"
@@ -330,7 +330,7 @@ def network_name(layout: ClusterLayout) -> str:
 
 def _topology_mount(layout: ClusterLayout) -> list[str]:
     """Return the arguments that mount a topology file at the same path in a client host."""
-    if not is_toml_name(layout.topology):
+    if not is_topology_file(layout.topology):
         return []
     path = Path(layout.topology).resolve()
     return ["--volume", f"{path}:{path}:ro"]

@@ -30,8 +30,8 @@ from deploy.drivers.docker import CLIENT_PORT, METRICS_PORT, PEER_PORT, DockerDr
 from deploy.drivers.engine import docker
 from deploy.hosts import Host
 from deploy.layout import ClusterLayout, PlaceLayout, ReplicaLayout
+from deploy.topology import format_topology, is_topology_file, load_topology
 from replica.addresses import split_address
-from replica.textfiles import is_toml_name
 
 T = TypeVar("T")
 
@@ -173,8 +173,8 @@ class HostsDriver(Driver):
             if local.container_state(place) != "running":
                 _ensure_network(layout, place.engine)
                 local.start_client_host(layout, place)
-                if is_toml_name(layout.topology):
-                    _copy(place, {TOPOLOGY: Path(layout.topology).read_bytes()})
+                if is_topology_file(layout.topology):
+                    _copy(place, {TOPOLOGY: format_topology(load_topology(layout.topology)).encode()})
         return ""
 
     def python_in(self, place: PlaceLayout, arguments: Sequence[str], environment: Mapping[str, str]) -> list[str]:

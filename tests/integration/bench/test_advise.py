@@ -58,6 +58,21 @@ def test_the_printed_commands_start_switch_and_restore_a_cluster(shell, tmp_path
 
 
 @pytest.mark.slow
+def test_the_printed_commands_move_a_cluster_to_its_clients(shell, tmp_path):
+    shell("synod cluster up --topology wan5 --base-port 0")
+    with synod.connect(f"@{tmp_path}/data/cluster/endpoints", timeout_s=60) as store:
+        advice = advise(shell, "--folder data/cluster --place --replicas 3 --clients ireland --protocol multipaxos")
+        commands = advice["procedures"][1]["commands"]
+        for line in commands:
+            shell(line)
+            store.add("steps", 1)
+        assert store.add("steps", 0).value == len(commands)
+    status = Members(Cluster.open(tmp_path / "data/cluster").endpoints).current()
+    assert sorted(member.region for member in status.members) == sorted(advice["recommended"]["placement"])
+    assert status.options["leader_region"] == "ireland"
+
+
+@pytest.mark.slow
 def test_a_cluster_without_regions_gets_a_leader_transfer(shell, tmp_path):
     shell("synod cluster up --base-port 0")
     for line in advise(shell, "--folder data/cluster --protocol raft --leader replica-2")["procedures"][1]["commands"]:

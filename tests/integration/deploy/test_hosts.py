@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import shutil
@@ -195,4 +196,15 @@ def test_unusable_hosts_are_reported_before_anything_starts(hosts, image, tmp_pa
         assert "host ohio cannot reach host virginia" in refusal()
     finally:
         hosts.run("ohio", *firewall[:2], "del", *firewall[3:])
+    assert_clean(hosts)
+
+
+def test_the_advisor_measures_the_round_trips_between_hosts(hosts, image, tmp_path):
+    done = synod("advise", "--for", "kv", "--hosts", hosts.file, "--image", image, "--place", "--into", tmp_path)
+    assert done.exit_code == 0, done.output
+    command = json.loads((tmp_path / "advice.json").read_text())["procedures"][0]["commands"][0].split()
+    topology = load_topology(command[command.index("--topology") + 1])
+    assert sorted(topology.regions.replicas) == sorted(CLOCK_OFFSETS_S)
+    assert len(topology.round_trip_ms) == 3
+    assert min(topology.round_trip_ms.values()) > 0
     assert_clean(hosts)

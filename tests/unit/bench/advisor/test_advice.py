@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from bench.workloads.config import available_workloads, load_workload
 from deploy.cli_options import parse_option
 from replica.consensus.registry import available
 
@@ -66,7 +67,7 @@ def test_plug_ins_are_selected_by_their_capabilities(ask):
         ("wan3 --leader virginia --protocol raft", ("raft", "virginia", {})),
         ("wan3 --workload serving", ("bodega", "ohio", {})),
         ("wan3 --workload serving --no-trust-clocks", ("multipaxos", "ohio", {})),
-        ("wan3 --survive-regions 0 --survive-replicas 0", ("fpaxos", "ohio", {"q1": 3, "q2": 1})),
+        ("wan3 --survive-regions 0 --survive-replicas 0 --min-gain-ms 5", ("fpaxos", "ohio", {"q1": 3, "q2": 1})),
         ("wan5 --clients ohio", ("fpaxos", "ohio", {"q1": 4, "q2": 2})),
         ("wan5 --clients ohio --survive-regions 2", ("multipaxos", "ohio", {})),
         ("wan3 --replicas 6 --clients ohio --protocol fpaxos", ("fpaxos", "ohio", {"q1": 4, "q2": 3})),
@@ -75,6 +76,48 @@ def test_plug_ins_are_selected_by_their_capabilities(ask):
 )
 def test_the_recommendation_follows_clients_workload_and_failures(ask, arguments, expected):
     assert choice(ask(f"--for metadata --topology {arguments}")) == expected
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        pytest.param(name, marks=[] if load_workload(name).calls else [pytest.mark.slow])
+        for name in available_workloads()
+    ],
+)
+def test_three_zones_get_multipaxos_for_every_shipped_workload(ask, name):
+    Path("zones.txt").write_text("a b 0.7\na c 1.1\nb c 0.9\n")
+    advice = ask(f"--for {'metadata' if load_workload(name).calls else 'kv'} --topology zones.txt --workload {name}")
+    assert advice["recommended"]["protocol"] == "multipaxos"
+
+
+@pytest.mark.parametrize(
+    ("thresholds", "recommended", "alternatives"),
+    [
+        ("", "bodega", []),
+        ("--min-gain-ms 500", "multipaxos", ["bodega"]),
+        ("--min-gain-percent 99", "multipaxos", ["bodega"]),
+    ],
+)
+def test_a_drawback_needs_a_gain_in_time_and_in_proportion(ask, thresholds, recommended, alternatives):
+    advice = ask(f"--for metadata --topology offices --workload serving --protocol multipaxos,bodega {thresholds}")
+    assert (advice["recommended"]["protocol"], advice["baseline"]["protocol"]) == (recommended, "multipaxos")
+    assert [entry["protocol"] for entry in advice["alternatives"]] == alternatives
+
+
+def test_an_alternative_is_printed_with_its_price(invoke):
+    output = invoke(f"{WAN3} --survive-regions 0 --survive-replicas 0 --protocol multipaxos,fpaxos").output
+    assert "fpaxos q1=3 q2=1, leader in ohio saves 9.2 ms (22%)" in output
+    assert "survive fewer failures" in output
+
+
+def test_unequal_directions_are_predicted_by_their_sum(ask):
+    means_ms = []
+    for there, back in ((70, 70), (20, 120)):
+        Path("net.txt").write_text(f"a b {there}\nb a {back}\na c 150\nb c 150\n")
+        advice = ask("--for metadata --topology net.txt --protocol multipaxos --leader a --clients a,b")
+        means_ms.append(advice["recommended"]["predicted"]["mean_ms"])
+    assert means_ms[0] == pytest.approx(means_ms[1])
 
 
 def test_a_sequencer_is_not_assumed_to_be_in_the_first_region(ask):
@@ -146,7 +189,7 @@ def test_durability_is_traded_for_latency_only_on_request_and_at_a_stated_price(
     advice = ask(arguments)
     assert f"only one {holder}" in advice["dropped"]["fpaxos"]
     assert not any("Only one" in line for line in advice["price"])
-    advice = ask(f"{arguments} --survive-{holder}s 0")
+    advice = ask(f"{arguments} --survive-{holder}s 0 --min-gain-ms 0 --min-gain-percent 0")
     assert advice["recommended"]["protocol"] == "fpaxos"
     assert any(f"Only one {holder}" in line for line in advice["price"])
 

@@ -7,6 +7,7 @@ import pytest
 
 from bench.advisor import command
 from bench.results import Deployment, Failure, Latencies, RunResult, RunVerdict, Series, encode_histogram, new_histogram
+from deploy.topology import load_topology
 
 ARGUMENTS = "--for kv --workload writes --topology wan3 --clients ohio=3,virginia --measure --driver process"
 
@@ -64,6 +65,24 @@ def test_only_a_difference_beyond_the_noise_decides(bench, raft_ms, tied, recomm
     advice = json.loads(bench.measure({"multipaxos": [40] * 3, "raft": raft_ms}).stdout)
     assert [entry["protocol"] for entry in advice["ranking"] if entry["tied"]] == tied
     assert advice["recommended"]["protocol"] == recommended
+
+
+@pytest.mark.parametrize(
+    ("sdpaxos_ms", "recommended"),
+    [([100, 222, 161], "multipaxos"), ([20, 150, 40], "multipaxos"), ([120] * 3, "multipaxos"), ([60] * 3, "sdpaxos")],
+)
+def test_a_drawback_needs_a_large_gain_beyond_the_noise(bench, sdpaxos_ms, recommended):
+    result = bench.measure({"multipaxos": [129] * 3, "sdpaxos": sdpaxos_ms}, "--protocol multipaxos,sdpaxos --json")
+    assert json.loads(result.stdout)["recommended"]["protocol"] == recommended
+
+
+def test_each_candidate_is_measured_on_its_own_placement(bench):
+    arguments = "--topology wan5 --place --protocol multipaxos,mencius --json"
+    advice = json.loads(bench.measure({"multipaxos": [40, 40], "mencius": [80, 80]}, arguments).stdout)
+    shapes = [target.cluster for target in bench.suite.targets]
+    measured = [entry["placement"] for entry in advice["ranking"][:2]]
+    assert [list(load_topology(shape["topology"]).regions.replicas) for shape in shapes] == measured
+    assert [shape["replicas"] for shape in shapes] == list(map(len, measured))
 
 
 def test_the_best_few_differ_and_lose_the_leaders_region(bench):

@@ -1,6 +1,7 @@
 """The advice for a running cluster, whose status is made up."""
 
 from itertools import combinations
+from pathlib import Path
 
 import pytest
 
@@ -32,6 +33,33 @@ def test_a_cluster_with_tls_is_restored_with_tls_and_on_this_machine(ask_about):
     procedure = ask_about("--protocol craq --tls-authority ca.pem")["procedures"][1]
     assert "--tls" in procedure["commands"][1].split()
     assert "on this machine" in procedure["title"]
+
+
+def moves_of(ask_about, arguments, **cluster):
+    """Return the commands without their endpoints, for two more sites that are near the clients."""
+    Path("net.txt").write_text("a b 1\na c 1\nb c 1\nd e 5\nd a 30\ne a 30\nd b 90\ne b 90\nd c 90\ne c 90\n")
+    commands = ask_about(f"--topology net.txt --place --replicas 3 {arguments}", **cluster)["procedures"][1]["commands"]
+    return [line.removeprefix("synod ").partition(" --endpoints")[0] for line in commands]
+
+
+def test_members_are_added_before_the_leader_moves_and_others_are_removed(ask_about):
+    assert moves_of(ask_about, "--clients d --protocol multipaxos") == [
+        "member add --region d --peer PEER_1 --client CLIENT_1",
+        "member add --region e --peer PEER_2 --client CLIENT_2",
+        "leader prefer d",
+        "member remove 2",
+        "member remove 3",
+    ]
+
+
+def test_flexible_quorums_become_majorities_while_the_members_change(ask_about):
+    moves = moves_of(ask_about, "--clients d --protocol raft", protocol="fpaxos", q1="3", q2="1")
+    assert (moves[0], moves[-1]) == ("protocol switch multipaxos", "protocol switch raft --option leader_region=d")
+
+
+def test_a_tie_changes_no_member(ask_about):
+    moves = moves_of(ask_about, "--clients b --protocol multipaxos")
+    assert moves == ["protocol switch multipaxos --option leader_region=b"]
 
 
 def test_a_switch_does_not_shorten_timeouts(ask_about):

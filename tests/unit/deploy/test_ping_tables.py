@@ -1,0 +1,114 @@
+"""Tests of tables of pings as topologies."""
+
+import random
+from itertools import combinations
+from pathlib import Path
+
+import pytest
+
+from bench.suites.paths import resolve_paths
+from deploy import Cluster
+from deploy.topology import TopologyError, format_topology, load_topology
+
+TABLES = {
+    "csv": ",a,b,c\na,0,10,20\nb,10,0,30.5\nc,20,30.5,0\n",
+    "tabs, a title and units": "Pings, March\nfrom\\to\ta\tb\tc\na\t-\t10 ms\t20ms\nb\t\t\t0.0305 s\n",
+    "decimal commas": "RTT;a;b;c;\na;;10;20;\nb;;;30,5;\nc;;;;\n",
+    "markdown": "| site | a | b | c |\n|-|-:|-|-|\n| **a** | | 10 | 20 |\n| b | 10 | | 30.5 |\n| c | n/a | | |\n",
+    "upper triangle": "Pings between a b c\n  a b c\na   10 20\nb      30.5\nc\n",
+    "upper triangle without its empty row and column": "b c\na 10 20\nb 30.5\n",
+    "lower triangle": "a b c\na 0\nb 10 0\nc 20 30.5 0\n",
+    "lower triangle without a diagonal": "ms,a,b\nb,10\nc,20,30.5\n",
+    "a unit in the title": "Round trips in seconds\n,a,b,c\na,,0.01,0.02\nb,,,0.0305\n",
+    "rows": "a b 10\na c 20 ms\nb c 30,5\n",
+    "rows with a title": "Pings March 2024\na -> b 10\na -> c 20\nb -> c 30.5\n",
+    "rows with other columns": "src,dst,min,avg_us,max\na,b,1,10000,9\na,c,1,20000,9\nb,c,1,30500,9\nc,b,,timeout,\n",
+    "repeated rows": "# by hand\r\nfrom,to,rtt\r\na,b,9\r\na,b,10\r\na,b,900\r\nc,a,20\r\nb,c,30.5\r\n",
+    "rows with another header": "here;there;us\na;b;10000\na;c;20000\nb;c;30500\n",
+    "one-way delays": "One-way delay (ms)\na b 5\na c 10\nb c 15.25\n",
+    "unequal directions": "a b 5\nb a 15\na c 20\nb c 30.5\n",
+}
+
+
+@pytest.fixture
+def load(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+    def run(text, encoding="utf-8"):
+        Path("pings.txt").write_bytes(text.encode(encoding))
+        return load_topology("pings.txt")
+
+    return run
+
+
+@pytest.mark.parametrize("name", TABLES)
+def test_every_usual_form_gives_the_same_network(load, name):
+    topology = load(TABLES[name])
+    assert topology.regions.names == ("a", "b", "c")
+    assert [topology.round_trip(*pair) for pair in combinations("abc", 2)] == [10, 20, 30.5]
+
+
+@pytest.mark.parametrize(
+    ("text", "names"),
+    [
+        ("          New York  São Paulo\nNew York  0  7 ms\nSão Paulo  7 ms  0\n", ("New York", "São Paulo")),
+        ('from,to,ms\n"Paris, TX",us,7\n', ("Paris, TX", "us")),
+        (",1,2\n1,0,7\n2,7,0\n", ("1", "2")),
+        ("1,2,7\n1,3,8\n2,3,9\n", ("1", "2", "3")),
+        ("10.0.0.1 10.0.0.2 7\n", ("10.0.0.1", "10.0.0.2")),
+        ("Pings in us-east\nus eu 7\n", ("us", "eu")),
+    ],
+)
+def test_sites_may_have_any_name(load, text, names):
+    topology = load(text, "utf-16")
+    assert (topology.regions.names, topology.round_trip(*names[:2])) == (names, 7)
+    Path("copy.toml").write_text(format_topology(topology), encoding="utf-8")
+    assert load_topology("copy.toml") == topology
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("a b 1\nc d 2\nb c 3\n", "a.c, a.d, b.d are missing"),
+        (",a,b,c\na,,1,timeout\nb,,,2\n", "a.c is missing"),
+        ("a,b,1O\na,c,2\nb,c,3\nb,a,4\n", "line 1: '1O' is not a time"),
+        ("a,b,-1\n", "'-1' is not a time"),
+        ("a;b;1,200\n", "decimals or thousands"),
+        ("a b c\na 0 1 2\nb 1 3\nc 2 3 0\n", "line 3 has a time for neither"),
+        ("a b c\nb 10\nc 20 30\n", "'a' may be a site or a heading"),
+        (",a,b\na,0,1\na,0,2\nb,1,0\n", "more than one row for a"),
+        ("a,\x1b[2J,1\n", "control characters"),
+        ('[regions]\nnames = ["a"]\n', "or a .toml file"),
+        ("", "it is empty"),
+    ],
+)
+def test_nothing_is_guessed(load, text, message):
+    with pytest.raises(TopologyError, match=message):
+        load(text)
+
+
+def test_a_damaged_table_is_read_or_refused(load):
+    draw = random.Random(0)
+    for _ in range(300):
+        text = list(draw.choice(list(TABLES.values())))
+        for _ in range(draw.randint(1, 4)):
+            at = draw.randrange(len(text))
+            text[at : at + draw.randrange(4)] = draw.choice(',;|\t \n"-.a1e')
+        try:
+            assert not load("".join(text)).missing_pairs()
+        except TopologyError as error:
+            assert "pings.txt" in str(error)  # noqa: PT017 - either outcome is allowed
+
+
+def test_each_direction_keeps_its_own_delay(load):
+    topology = load("a b 20\nb a 120\n")
+    assert [topology.link_between(*pair).delay_ms for pair in ("ab", "ba")] == [10, 60]
+    assert topology.round_trip("a", "b") == topology.round_trip("b", "a") == 70
+
+
+def test_clusters_and_suites_find_a_table_from_another_directory(load, tmp_path, monkeypatch):
+    load(TABLES["csv"])
+    layout = Cluster.create(tmp_path / "cluster", topology="pings.txt", base_port=0).layout
+    monkeypatch.chdir(tmp_path / "cluster")
+    assert load_topology(layout.topology).regions.names == tuple(replica.region for replica in layout.replicas)
+    assert resolve_paths({"topology": "pings.txt"}, tmp_path) == {"topology": str(tmp_path / "pings.txt")}
