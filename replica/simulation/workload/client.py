@@ -239,7 +239,7 @@ class Client:
             self._world.now, TraceCode.OUTCOME, self.endpoint, b"%d %d" % (call.number, outcome == OK)
         )
         if (timeline := self._world.trace.timeline) is not None:
-            answer = f" from r{call.replica}: {result!r}" if outcome == OK else ""
+            answer = f": {result!r}" if outcome == OK else ""
             timeline.add(self._world.now, f"c{self.number}", "client", f"#{call.number} ends {outcome}{answer}")
 
     # --------------------------------------------------------------------------------------------------------- sending
