@@ -37,7 +37,8 @@ FILES = {
 }
 """Each kind of configuration file, and the struct that it is parsed into."""
 
-RUN = re.compile(r"python3? -m ((?:synod|replica|bench|deploy)(?:\.[a-z_0-9]+)+)")
+RUN = re.compile(r"python3? -m ((?:synod|replica|bench|deploy)(?:\.[a-z_0-9]+)+)(?!\.?\w)")
+"""A command that runs a module. A placeholder, as in ``python -m bench.micro.NAME``, does not match."""
 
 IMPORT = re.compile(
     r"^\s*(?:>>> )?from ((?:synod|replica|bench|deploy)[\w.]*) import (?:\(([^)]*)\)|([\w, ]+))", re.MULTILINE

@@ -7,6 +7,8 @@ import importlib.util
 import json
 import re
 import runpy
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -73,6 +75,14 @@ def lost_calls(before, now):
 
 def test_the_listing_covers_the_package_synod(now):
     assert "start_run" in now["names"]["synod"]
+
+
+def test_the_script_writes_a_listing_of_runnable_programs(tmp_path):
+    subprocess.run([sys.executable, ROOT / "scripts/public.py", tmp_path / "public.json"], check=True)
+    written = json.loads((tmp_path / "public.json").read_text())
+    assert "start_run" in written["names"]["synod"]
+    assert "--json" in written["programs"]["python -m bench.micro.micro_auth"]["json"]["flags"]
+    assert "bench.micro" not in written["modules to run"]  # the manual has `python -m bench.micro.NAME`
 
 
 def test_a_lost_call_is_noticed():
