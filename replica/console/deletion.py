@@ -12,8 +12,7 @@ from replica.console.artifacts.scope import removable_locations
 from replica.console.forms import local_path, read_form, referring_path
 from replica.console.rendering import render_page
 from replica.metadata import AsyncMetadata
-from replica.metadata.mlflow.mapping import is_deleted
-from replica.metadata.model import AnyObject
+from replica.metadata.model import AnyObject, is_deleted
 from replica.metadata.space.collector import Policy
 from replica.metadata.space.deleter import delete_selection
 from replica.metadata.space.planner import Scope

@@ -18,8 +18,7 @@ from starlette.responses import HTMLResponse, RedirectResponse
 
 from replica.console.columns import Column, duration_ms
 from replica.console.visitors import Visitor, Visitors
-from replica.metadata.mlflow.mapping import is_deleted
-from replica.metadata.model import SERIAL_BITS, AnyObject, Kind
+from replica.metadata.model import SERIAL_BITS, AnyObject, Kind, is_deleted
 from replica.output import json_text, printable, printable_lines
 
 HERE: Final = Path(__file__).parent

@@ -36,6 +36,7 @@ from replica.metadata.errors import (
     WrongState,
     WrongValue,
 )
+from replica.metadata.lifecycle.outputs import Output
 from replica.metadata.model import (
     Artifact,
     Asset,
@@ -54,7 +55,6 @@ from replica.metadata.results import Curve, Curves, History, Lineage, Page, Summ
 from replica.metadata.space.reports import Deletion, Usage
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.sync import Metadata, SyncChanges, SyncLoad
-from replica.metadata.tracking.outputs import Output
 from replica.metadata.tracking.run import Run
 from replica.metadata.tracking.sync_run import SyncRun
 

@@ -9,7 +9,7 @@ MOVED = {
     "replica.metadata.machine": "replica.metadata.tracking.system_metrics",
     "replica.metadata.picture": "replica.metadata.rendering.graphs",
     "replica.metadata.queries": "replica.metadata.objects.history",
-    "replica.metadata.resuming": "replica.metadata.tracking.resume",
+    "replica.metadata.resuming": "replica.metadata.lifecycle.resume",
     "replica.metadata.runs": "replica.metadata.tracking.manager",
     "replica.metadata.search": "replica.metadata.query.plan",
     "replica.metadata.tracking.blocking": "replica.metadata.tracking.sync_run",
@@ -18,7 +18,7 @@ MOVED = {
     "replica.metadata.values": "replica.metadata.properties",
 }
 RENAMED = {
-    "replica.metadata.runs": {"Output": "replica.metadata.tracking.outputs:Output"},
+    "replica.metadata.runs": {"Output": "replica.metadata.lifecycle.outputs:Output"},
     "replica.metadata.machine": {"Machine": "SystemMonitor"},
     "replica.metadata.resuming": {"Taken": "ResumedRun"},
     "replica.metadata.search": {"Beside": "RelatedData"},

@@ -58,6 +58,10 @@ SPELLING_TAG_PREFIX: Final = RESERVED + "param."
 DELETED_PROPERTY: Final = "mlflow.deleted_time"
 """The custom property that marks an object as deleted until it is restored or garbage-collected."""
 
+ACTIVE_FILTER: Final = f"custom.{DELETED_PROPERTY} IS NULL"
+DELETED_FILTER: Final = f"custom.{DELETED_PROPERTY} IS NOT NULL"
+"""Filters for ``find``."""
+
 MODEL_STAGE_TAG: Final = RESERVED + "stage"
 """The tag of a model version that is in staging or production."""
 
@@ -307,6 +311,11 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
     def created(self) -> bool:
         """True if the object was created rather than updated."""
         return self.before is None
+
+
+def is_deleted(found: Object) -> bool:
+    """Return True if a run, an experiment or a logged model is soft-deleted."""
+    return DELETED_PROPERTY in found.custom
 
 
 def now_ms() -> int:

@@ -12,6 +12,7 @@ from replica.metadata.assets.versions import AssetStore
 from replica.metadata.backend import Backend
 from replica.metadata.bulk_load import Load
 from replica.metadata.delegation import delegate, facade
+from replica.metadata.lifecycle.resume import ResumedRun, require_fence, resume_run
 from replica.metadata.maintenance import FileMaintenance
 from replica.metadata.metrics.points import PointStore
 from replica.metadata.metrics.summaries import SummaryStore
@@ -37,7 +38,6 @@ from replica.metadata.storage.audit import AuditLog
 from replica.metadata.storage.database import PREFIX, Database
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.tracking.manager import RunManager
-from replica.metadata.tracking.resume import ResumedRun, require_fence, resume_run
 from replica.metadata.upgrade import Upgrader
 
 if TYPE_CHECKING:

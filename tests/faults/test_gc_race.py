@@ -14,7 +14,6 @@ import pytest
 
 from replica.datasets.content.sources import local_path
 from replica.metadata.backend import Backend
-from replica.metadata.tracking.lifecycle import define_built_in
 from tests.support.space import fetch
 from tests.support.trainings import Workstation, local_replica_pid, stop_local_replica
 
@@ -158,4 +157,4 @@ async def define_types(store):
     backend = Backend(store)
     await backend.assets.version_type("model")
     for name in ("synod.run", "synod.file"):
-        await define_built_in(backend, name)
+        await backend.types.define_built_in(name)

@@ -35,7 +35,6 @@ from replica.metadata.mlflow.mapping import RUN_NAME_TAG, default_artifact_uri, 
 from replica.metadata.model import RUN_TYPE, SERIAL_BITS, Execution, Point
 from replica.metadata.objects.params import write_params
 from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.tracking.lifecycle import define_built_in
 
 START_MS: Final = 1_700_000_000_000
 
@@ -179,7 +178,7 @@ async def fill_synod(endpoints: str, count: int) -> None:
     async with connect_async(endpoints, timeout_s=60.0) as connection:
         store = MlflowStore(AsyncMetadata(connection), "")
         backend, experiment = store.metadata.backend, await store.experiments.ensure("0")
-        await define_built_in(backend, RUN_TYPE)
+        await backend.types.define_built_in(RUN_TYPE)
         left = _runs(count)
 
         async def build(batch: list[tuple[RunInfo, dict[str, float], dict[str, str]]], txn: TransactionBuilder) -> None:

@@ -18,8 +18,8 @@ from replica.console.artifacts.tree import FileTree
 from replica.console.rights import request_rights
 from replica.kv.auth.records import ALL_KEYS
 from replica.kv.operations import prefix_end
+from replica.metadata.identifiers import padded_native_id
 from replica.metadata.mlflow.errors import MlflowError
-from replica.metadata.mlflow.mapping import padded_native_id
 from replica.metadata.mlflow.store import MlflowStore
 from replica.metadata.storage.file_paths import STORES, parse_path, prefix_tag
 

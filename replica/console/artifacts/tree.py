@@ -16,7 +16,6 @@ from replica.client import KeyValue
 from replica.console.artifacts.root import ArtifactRoot, Entry, check_path, join
 from replica.metadata import Artifact
 from replica.metadata.backend import Backend
-from replica.metadata.mlflow.built_in import find_type
 from replica.metadata.mlflow.listing_cache import ListingCache, written_objects
 from replica.metadata.model import FILE_TYPE, SERIAL_BITS
 from replica.metadata.storage.keys import EdgeCode, hexadecimal, trailing_id
@@ -121,7 +120,7 @@ class RunTrees:
 
     async def read(self, backend: Backend, run: int, directory_uri: str, revision: int) -> FileTree:
         """Return the files of a run with an artifact URI, whichever API logged them."""
-        typedef = await find_type(backend, "artifact", FILE_TYPE, revision)
+        typedef = await backend.types.find_type("artifact", FILE_TYPE, revision)
         files = (
             await self._files.read(_FileListing(backend, self.root, run, typedef.number), revision) if typedef else {}
         )

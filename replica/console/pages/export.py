@@ -20,7 +20,7 @@ from replica.console.related import read_experiments, read_related
 from replica.console.rendering import PLURALS, format_time
 from replica.console.streaming import ClosingResponse
 from replica.metadata import AsyncMetadata, Execution
-from replica.metadata.mlflow.mapping import run_id_of
+from replica.metadata.identifiers import mlflow_run_id
 from replica.metadata.model import AnyObject, Kind
 from replica.metadata.query.finder import LIMIT_MAX
 from replica.metadata.query.plan import parse_order
@@ -108,7 +108,7 @@ def _attributes(item: AnyObject, experiment: AnyObject | None) -> list[Any]:
     if isinstance(item, Execution):
         duration = duration_ms(item)
         seconds = None if duration is None else duration / 1000
-        return [*values, item.state, experiment.name if experiment else None, seconds, run_id_of(item)]
+        return [*values, item.state, experiment.name if experiment else None, seconds, mlflow_run_id(item)]
     return [*values, item.state] if hasattr(item, "state") else values
 
 

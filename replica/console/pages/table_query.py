@@ -11,8 +11,7 @@ from replica.console.columns import SELECTED_MAX
 from replica.console.pages.query_params import choice_param, integer_param
 from replica.console.rendering import PLURALS, build_url
 from replica.metadata import AsyncMetadata, FilterError, Page
-from replica.metadata.mlflow.mapping import ACTIVE_FILTER, DELETED_FILTER
-from replica.metadata.model import REGISTERED_MODEL_TYPE, Kind
+from replica.metadata.model import ACTIVE_FILTER, DELETED_FILTER, REGISTERED_MODEL_TYPE, Kind
 from replica.metadata.query.filters import Or, parse
 
 ROWS: Final = 100

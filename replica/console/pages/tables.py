@@ -18,8 +18,7 @@ from replica.console.pages.table_query import NEWEST, TableQuery
 from replica.console.related import read_experiments, read_related
 from replica.console.rendering import render_page
 from replica.metadata import AsyncMetadata, FilterError, Page, UnknownProperty, UnknownType
-from replica.metadata.mlflow.mapping import ACTIVE_FILTER
-from replica.metadata.model import EXPERIMENT, AnyObject, Kind
+from replica.metadata.model import ACTIVE_FILTER, EXPERIMENT, AnyObject, Kind
 from replica.metadata.objects.params import PREVIEW_PARAMS
 from replica.metadata.query.plan import RelatedData, parse_order
 

@@ -1,6 +1,6 @@
 """Removal of a run's metric points from a given step on, for a run that is resumed at that step.
 
-This may take many transactions. The step is first recorded in the run's fence key (`tracking.resume`), so if the
+This may take many transactions. The step is first recorded in the run's fence key (`lifecycle.resume`), so if the
 process dies, the next resume finishes the removal.
 """
 

@@ -13,7 +13,6 @@ from replica.client import KeyValue
 from replica.metadata.backend import Backend
 from replica.metadata.errors import AlreadyExists
 from replica.metadata.mlflow import mapping
-from replica.metadata.mlflow.built_in import find_type
 from replica.metadata.mlflow.entities import ACTIVE, Experiment, Pair, ViewType, in_view
 from replica.metadata.mlflow.errors import MlflowError, already_exists, invalid, not_found
 from replica.metadata.mlflow.filters import (
@@ -30,7 +29,7 @@ from replica.metadata.mlflow.filters import (
     parse_filter,
     parse_order_by,
 )
-from replica.metadata.mlflow.mapping import DEFAULT_EXPERIMENT_ID, DEFAULT_EXPERIMENT_NAME, DELETED_TIME
+from replica.metadata.mlflow.mapping import DEFAULT_EXPERIMENT_ID, DEFAULT_EXPERIMENT_NAME
 from replica.metadata.mlflow.paging import paginate, validate_max_results
 from replica.metadata.mlflow.tags import split_tags, write_tags
 from replica.metadata.mlflow.validation import (
@@ -41,13 +40,12 @@ from replica.metadata.mlflow.validation import (
     validate_length,
     validate_pairs,
 )
-from replica.metadata.model import EXPERIMENT, SERIAL_BITS, Context, now_ms
+from replica.metadata.model import DELETED_PROPERTY, EXPERIMENT, SERIAL_BITS, Context, is_deleted, now_ms
 from replica.metadata.objects.writer import new_object
 from replica.metadata.properties import merge_properties, validate_name
 from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.keys import trailing_id, type_number
 from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.tracking.lifecycle import define_built_in
 
 R = TypeVar("R")
 
@@ -84,7 +82,7 @@ def normalize_id(experiment_id: str) -> str:
 
 def require_active(experiment: Context) -> Context:
     """Return an experiment unless it is deleted. Raises `MlflowError`."""
-    if mapping.is_deleted(experiment):
+    if is_deleted(experiment):
         raise invalid(
             f"The experiment {mapping.experiment_id_of(experiment)} must be in the 'active' state. "
             "Current state is deleted: restore it first."
@@ -122,14 +120,14 @@ class ExperimentStore:
         """Like `resolve`, but store the default experiment if it is still virtual."""
         if (experiment := await self.resolve(experiment_id)).id:
             return experiment
-        await define_built_in(self._backend, EXPERIMENT)
+        await self._backend.types.define_built_in(EXPERIMENT)
         return await self._db.transact("create experiment", lambda txn: self._ensure_in(txn, experiment_id))
 
     async def transact(
         self, action: str, experiment_id: str, write: Callable[[TransactionBuilder, Context], Awaitable[R]]
     ) -> R:
         """Commit a transaction that depends on an experiment, and stores it if it is virtual. Raises `MlflowError`."""
-        await define_built_in(self._backend, EXPERIMENT)
+        await self._backend.types.define_built_in(EXPERIMENT)
 
         async def build(txn: TransactionBuilder) -> R:
             return await write(txn, await self._ensure_in(txn, experiment_id))
@@ -160,7 +158,7 @@ class ExperimentStore:
 
     async def among(self, ids: Sequence[int], revision: int) -> dict[int, Context]:
         """Return those of the objects that are experiments, by native id."""
-        typedef = await find_type(self._backend, "context", EXPERIMENT, revision) if ids else None
+        typedef = await self._backend.types.find_type("context", EXPERIMENT, revision) if ids else None
         wanted = {each for each in ids if typedef is not None and type_number(each) == typedef.number}
         found = await self._backend.reader.read_stored(wanted, revision)
         return {each.id: each for each in found if isinstance(each, Context)}
@@ -210,7 +208,7 @@ class ExperimentStore:
         _validate_name(name)
 
         async def write(txn: TransactionBuilder, before: Context) -> None:
-            if mapping.is_deleted(before):
+            if is_deleted(before):
                 raise MlflowError("INVALID_STATE", "Cannot rename a non-active experiment: restore it first.")
             typedef = await self._backend.types.type_in(txn, "context", EXPERIMENT)
             if before.name != name:
@@ -229,7 +227,7 @@ class ExperimentStore:
 
         async def build(txn: TransactionBuilder) -> None:
             before = await self.read_for_update(txn, identity)
-            custom = merge_properties(before.custom, {DELETED_TIME: now_ms() if deleted else None})
+            custom = merge_properties(before.custom, {DELETED_PROPERTY: now_ms() if deleted else None})
             after = msgspec.structs.replace(before, custom=custom, update_time_ms=now_ms())
             typedef = await self._backend.types.type_in(txn, "context", EXPERIMENT)
             self._backend.writer.write(txn, typedef, before, after)
@@ -253,7 +251,7 @@ class ExperimentStore:
         conditions = [_with_numeric_id(each) for each in parse_filter(source, GRAMMAR)]
         orders = [*(parse_order_by(order_by, GRAMMAR) or _DEFAULT_ORDER), Order(_ID, descending=True)]
         revision = await self._db.revision()
-        found = [each for each in await self.all(revision) if in_view(view, deleted=mapping.is_deleted(each))]
+        found = [each for each in await self.all(revision) if in_view(view, deleted=is_deleted(each))]
         for condition in sorted(conditions, key=lambda each: each.field.entity != ATTRIBUTE):
             test, (entity, key) = compile_condition(condition), condition.field
             if entity == ATTRIBUTE:
@@ -268,7 +266,7 @@ class ExperimentStore:
     async def all(self, revision: int) -> list[Context]:
         """Return all experiments."""
         found: list[Context] = []
-        if (typedef := await find_type(self._backend, "context", EXPERIMENT, revision)) is not None:
+        if (typedef := await self._backend.types.find_type("context", EXPERIMENT, revision)) is not None:
             async for page in self._db.scan(*self._keys.objects_of(typedef.number), revision):
                 found += [each for each in map(decode_object, page) if isinstance(each, Context)]
         if not any(each.external_id == _DEFAULT_EXTERNAL_ID for each in found):
@@ -290,7 +288,7 @@ class ExperimentStore:
         return Context(id=0, type=EXPERIMENT, name=name, external_id=_DEFAULT_EXTERNAL_ID)
 
     async def _by_name(self, name: str, revision: int) -> Context | None:
-        typedef = await find_type(self._backend, "context", EXPERIMENT, revision)
+        typedef = await self._backend.types.find_type("context", EXPERIMENT, revision)
         ids = await self._backend.reader.ids_by_name([typedef] if typedef else [], [name], revision)
         return next(iter((await self.among(list(ids), revision)).values()), None)
 
@@ -299,7 +297,7 @@ class ExperimentStore:
         return [mapping.to_experiment(each, tags[each.id]) for each in found]
 
     async def _create(self, fields: dict[str, Any], tags: Mapping[str, str], *, with_default: bool) -> Context:
-        await define_built_in(self._backend, EXPERIMENT)
+        await self._backend.types.define_built_in(EXPERIMENT)
         serial = await self._db.serial()
         first, *rest = split_tags(tags)
 

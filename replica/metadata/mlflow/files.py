@@ -10,7 +10,8 @@ import msgspec
 from replica.client import Compare, Delete
 from replica.client.errors import Overloaded
 from replica.metadata.errors import NotFound, WrongState
-from replica.metadata.mlflow.mapping import MODEL_PREFIX, padded_native_id
+from replica.metadata.identifiers import padded_native_id
+from replica.metadata.mlflow.mapping import MODEL_PREFIX
 from replica.metadata.model import FILE_TYPE, LIVE, Artifact, now_ms
 from replica.metadata.objects.file_registry import Registration
 from replica.metadata.objects.writer import updated_object
@@ -20,7 +21,6 @@ from replica.metadata.storage.file_paths import PARENTS, STORES, enclosing_paths
 from replica.metadata.storage.keys import LAYOUT_3
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.store import AsyncMetadata
-from replica.metadata.tracking.lifecycle import define_built_in
 from replica.metadata.tracking.records import LoggedFile
 from replica.metadata.tracking.registry import register_file
 
@@ -106,7 +106,7 @@ async def record_upload(
         typedef = await backend.types.type_in(txn, "artifact", before.type)
         backend.writer.write(txn, typedef, before, updated_object(typedef, before, {}, uri=uri, digest=digest))
 
-    await define_built_in(backend, FILE_TYPE)
+    await backend.types.define_built_in(FILE_TYPE)
     await backend.db.transact("log artifact", build)
 
 

@@ -9,7 +9,7 @@ There is one copy of everything, in the existing key layout, so both APIs, the c
   of, or else to the default experiment. Its start time is the creation time, and its user the property ``user``.
 - A running MLflow run has a liveness key without a lease, so it never expires and is never reaped.
 - What has no native field is a custom property that starts with ``mlflow.``. A run or experiment is soft-deleted if it
-  has `DELETED_TIME`; `ACTIVE_FILTER` excludes those.
+  has `DELETED_PROPERTY`; `ACTIVE_FILTER` excludes those.
 - **Tags** are native tags. ``mlflow.runName`` is the name, and ``mlflow.parentRunId`` is also a ``part`` edge.
 - **Parameters** are native parameters, stored as numbers or booleans if they spell one. If ``str`` of the number is
   not the original text, as for ``1e-5``, the text is kept in the tag `SPELLING` + name, which MLflow's API hides.
@@ -29,6 +29,7 @@ from typing import Any, Final
 
 import msgspec
 
+from replica.metadata.identifiers import mlflow_run_id
 from replica.metadata.mlflow.entities import ACTIVE, DELETED, Dataset, Experiment, Pair, RunInfo, Status, to_pairs
 from replica.metadata.model import (
     CANCELED,
@@ -42,7 +43,7 @@ from replica.metadata.model import (
     Artifact,
     Context,
     Execution,
-    Object,
+    is_deleted,
 )
 
 DEFAULT_EXPERIMENT_ID: Final = "0"
@@ -55,7 +56,6 @@ MODEL_PREFIX: Final = "mlflow:"
 
 PROXY: Final = "mlflow-artifacts:/"
 
-DELETED_TIME: Final = DELETED_PROPERTY
 END_TIME: Final = "mlflow.end_time"
 """0 means none. Without it, the end time of a run that has ended is its update time."""
 SCHEDULED: Final = "mlflow.scheduled"
@@ -63,10 +63,6 @@ RUN_NAME: Final = "mlflow.run_name"
 """The name of a run that an earlier release imported without one, because its type has unique names."""
 ARTIFACT_URI: Final = "mlflow.artifact_uri"
 """The artifact URI of a run or the artifact location of an experiment."""
-
-ACTIVE_FILTER: Final = f"custom.{DELETED_TIME} IS NULL"
-DELETED_FILTER: Final = f"custom.{DELETED_TIME} IS NOT NULL"
-"""Filters for the native ``find``."""
 
 RUN_NAME_TAG: Final = "mlflow.runName"
 PARENT_TAG: Final = "mlflow.parentRunId"
@@ -82,16 +78,9 @@ STATES: Final[Mapping[Status, str]] = {
 }
 _STATUSES: Final[Mapping[str, Status]] = {COMPLETE: "FINISHED", FAILED: "FAILED", CANCELED: "KILLED"}
 
-_RUN_ID: Final = re.compile(r"(?!0{16})[0-9a-f]{32}")
-_PADDED_ID: Final = re.compile(r"0{16}[0-7][0-9a-f]{15}")
 # Leading zeros mark an identifier, such as a postal code, and not a number.
 _NUMBER: Final = re.compile(r"[+-]?(?:(?:0|[1-9][0-9]*)(\.[0-9]*)?|(\.[0-9]+))([eE][+-]?[0-9]{1,3})?")
 NUMBER_CHARACTERS_MAX: Final = 64
-
-
-def is_deleted(found: Object) -> bool:
-    """Return True if a run or an experiment is soft-deleted."""
-    return DELETED_TIME in found.custom
 
 
 def experiment_id_of(experiment: Context) -> str:
@@ -132,7 +121,7 @@ def experiment_fields(experiment: Experiment) -> dict[str, Any]:
     if experiment.artifact_location not in {"", PROXY + given}:
         custom[ARTIFACT_URI] = experiment.artifact_location
     if experiment.lifecycle_stage == DELETED:
-        custom[DELETED_TIME] = experiment.last_update_time
+        custom[DELETED_PROPERTY] = experiment.last_update_time
     return {
         "name": experiment.name,
         "external_id": EXPERIMENT_PREFIX + given if given else None,
@@ -140,21 +129,6 @@ def experiment_fields(experiment: Experiment) -> dict[str, Any]:
         "create_time_ms": experiment.creation_time,
         "update_time_ms": experiment.last_update_time,
     }
-
-
-def run_id_of(run: Execution) -> str:
-    """Return MLflow's id of a run."""
-    return run.external_id if run.external_id and is_external_run_id(run.external_id) else f"{run.id:032x}"
-
-
-def is_external_run_id(run_id: str) -> bool:
-    """Return True if a run id is stored as an external id."""
-    return _RUN_ID.fullmatch(run_id) is not None
-
-
-def padded_native_id(run_id: str) -> int | None:
-    """Return the native id that a run id spells, or None."""
-    return int(run_id, 16) if _PADDED_ID.fullmatch(run_id) else None
 
 
 def default_artifact_uri(experiment_id: str, run_id: str) -> str:
@@ -177,7 +151,7 @@ def end_time_of(run: Execution) -> int | None:
 
 def to_run_info(run: Execution, experiment_id: str) -> RunInfo:
     """Return MLflow's attributes of a run."""
-    run_id = run_id_of(run)
+    run_id = mlflow_run_id(run)
     return RunInfo(
         run_id=run_id,
         run_uuid=run_id,
@@ -207,7 +181,7 @@ def run_fields(info: RunInfo, deleted_time: int = 0) -> dict[str, Any]:
     if info.artifact_uri != default_artifact_uri(info.experiment_id, info.run_id):
         custom[ARTIFACT_URI] = info.artifact_uri
     if info.lifecycle_stage == DELETED:
-        custom[DELETED_TIME] = deleted_time
+        custom[DELETED_PROPERTY] = deleted_time
     return {
         "name": info.run_name or None,
         "external_id": info.run_id,

@@ -13,6 +13,7 @@ from typing import Any, Final
 from replica.client.ranges import PAGE_KEYS_MAX
 from replica.kv.operations import prefix_end
 from replica.metadata.backend import Backend
+from replica.metadata.identifiers import mlflow_run_id
 from replica.metadata.metrics.summaries import statistic_index
 from replica.metadata.mlflow import mapping
 from replica.metadata.mlflow.entities import Run
@@ -158,7 +159,7 @@ class ColumnLoader:
         )
         parents = {each: trailing_id(items[0].key) for each, items in zip(ids, edges, strict=True) if items}
         runs = await self._backend.reader.read_stored(set(parents.values()), revision)
-        run_ids = {each.id: mapping.run_id_of(each) for each in runs if isinstance(each, Execution)}
+        run_ids = {each.id: mlflow_run_id(each) for each in runs if isinstance(each, Execution)}
         return {each: run_ids[parent] for each, parent in parents.items()}
 
     async def _read_datasets(self, ids: Sequence[int]) -> list[list[dict[str, str | None]]]:

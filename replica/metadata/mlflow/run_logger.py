@@ -44,7 +44,6 @@ from replica.metadata.objects.tags import TAG_BYTES_MAX, decode_tag
 from replica.metadata.objects.writer import new_object
 from replica.metadata.storage.keys import LAYOUT_3
 from replica.metadata.storage.transaction import OPERATIONS_MAX, TransactionBuilder
-from replica.metadata.tracking.lifecycle import define_built_in
 
 MODEL_HISTORY_TAG: Final = "mlflow.log-model.history"
 MODEL_FIELDS: Final = ("run_id", "artifact_path", "utc_time_created", "flavors")
@@ -213,7 +212,7 @@ class RunLogger:
         if models or not datasets:
             await self._link_models(run_id, "input", {model.model_id: "model" for model in models})
         for used in datasets:
-            await define_built_in(self._backend, DATASET_REFERENCE_TYPE)
+            await self._backend.types.define_built_in(DATASET_REFERENCE_TYPE)
             await self._link_dataset(run_id, used)
 
     async def log_outputs(self, run_id: str, models: Sequence[ModelOutput]) -> None:

@@ -8,6 +8,8 @@ from typing import Final, NamedTuple
 
 from replica.client import KeyValue
 from replica.metadata.backend import Backend
+from replica.metadata.identifiers import mlflow_run_id
+from replica.metadata.lifecycle.states import is_unfinished
 from replica.metadata.metrics.summaries import WriterSummary
 from replica.metadata.mlflow import mapping
 from replica.metadata.mlflow.entities import (
@@ -36,7 +38,6 @@ from replica.metadata.model import (
 from replica.metadata.objects.params import decode_param
 from replica.metadata.objects.tags import decode_tag_pair
 from replica.metadata.storage.keys import EdgeCode, trailing_id, type_number
-from replica.metadata.tracking.lifecycle import is_unfinished
 
 READ_RUNS: Final = 256
 """Runs that are read concurrently."""
@@ -132,7 +133,7 @@ def _assemble(
             case Context() as context if context.type == EXPERIMENT:
                 experiment_id = experiment_id or mapping.experiment_id_of(context)
             case Execution() as parent:
-                tags.setdefault(PARENT_TAG, mapping.run_id_of(parent))
+                tags.setdefault(PARENT_TAG, mlflow_run_id(parent))
             case Artifact() as model if model.type == LOGGED_MODEL_TYPE:
                 model_id = (model.external_id or "").removeprefix(mapping.MODEL_PREFIX)
                 if code == EdgeCode.OUTPUTS:

@@ -11,11 +11,12 @@ import msgspec
 
 from replica.metadata.backend import Backend
 from replica.metadata.errors import AlreadyExists
+from replica.metadata.identifiers import is_external_run_id, mlflow_run_id, padded_native_id
 from replica.metadata.mlflow import mapping
 from replica.metadata.mlflow.entities import ACTIVE, Pair, Run, RunData, RunInfo, RunInputs, Status, to_pairs
 from replica.metadata.mlflow.errors import MlflowError, already_exists, invalid, not_found
 from replica.metadata.mlflow.experiments import ExperimentStore, normalize_id, require_active
-from replica.metadata.mlflow.mapping import DELETED_TIME, END_TIME, PARENT_TAG, RUN_NAME_TAG, SCHEDULED, SPELLING
+from replica.metadata.mlflow.mapping import END_TIME, PARENT_TAG, RUN_NAME_TAG, SCHEDULED, SPELLING
 from replica.metadata.mlflow.points import RelatedKeys
 from replica.metadata.mlflow.tags import split_tags, write_tags
 from replica.metadata.mlflow.validation import (
@@ -25,13 +26,23 @@ from replica.metadata.mlflow.validation import (
     validate_length,
     validate_time,
 )
-from replica.metadata.model import FAILED, LEASE_ENDED, RUN_TYPE, RUNNING, SERIAL_BITS, Context, Execution, now_ms
+from replica.metadata.model import (
+    DELETED_PROPERTY,
+    FAILED,
+    LEASE_ENDED,
+    RUN_TYPE,
+    RUNNING,
+    SERIAL_BITS,
+    Context,
+    Execution,
+    is_deleted,
+    now_ms,
+)
 from replica.metadata.properties import merge_properties, validate_name
 from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.database import reclaiming
 from replica.metadata.storage.keys import EdgeCode, trailing_id
 from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.tracking.lifecycle import define_built_in
 
 IDS_CACHED_MAX: Final = 10_000
 ANCESTORS_MAX: Final = 30
@@ -66,8 +77,8 @@ class RunStore:
 
     async def locate(self, run_id: str, at: int | None = None) -> tuple[int | None, int]:
         """Return the native id that a run id names, which the caller checks, and the revision of that one read."""
-        if not mapping.is_external_run_id(require("run_id", run_id)):
-            return mapping.padded_native_id(run_id), await self._db.at(at)
+        if not is_external_run_id(require("run_id", run_id)):
+            return padded_native_id(run_id), await self._db.at(at)
         (external,), revision = await self._db.snapshot([self._keys.external(run_id)], at)
         return None if external is None else int(external.value), revision
 
@@ -79,7 +90,7 @@ class RunStore:
         """Return the execution of a run, in any lifecycle stage. Raises `MlflowError`."""
         identity, revision = await self.locate(run_id, at)
         for run in await self._backend.reader.objects_at([identity] if identity else [], revision):
-            if isinstance(run, Execution) and mapping.run_id_of(run) == run_id:
+            if isinstance(run, Execution) and mlflow_run_id(run) == run_id:
                 return run
         raise missing_run(run_id)
 
@@ -104,10 +115,10 @@ class RunStore:
             key = self._keys.object(identity)
             await txn.prefetch([key, *(related(identity) if related else ())])
             run = None if (item := await txn.get(key)) is None else decode_object(item)
-            return run if isinstance(run, Execution) and mapping.run_id_of(run) == run_id else None
+            return run if isinstance(run, Execution) and mlflow_run_id(run) == run_id else None
 
-        if not mapping.is_external_run_id(run_id):
-            return await read(mapping.padded_native_id(run_id))
+        if not is_external_run_id(run_id):
+            return await read(padded_native_id(run_id))
         if (run := await read(self._ids.get(run_id))) is not None:
             return run
         external = await txn.get(self._keys.external(run_id))
@@ -117,7 +128,7 @@ class RunStore:
         """Like `find_for_update`, for a run that may be written to. Raises `MlflowError`."""
         if (run := await self.find_for_update(txn, require("run_id", run_id), related)) is None:
             raise missing_run(run_id)
-        if mapping.is_deleted(run):
+        if is_deleted(run):
             raise invalid(
                 f"The run {run_id} must be in the 'active' state. Current state is deleted: restore it first."
             )
@@ -165,7 +176,7 @@ class RunStore:
 
     async def insert(self, info: RunInfo, tags: Mapping[str, str], deleted_time: int = 0) -> Execution:
         """Store a run with the given id, times, status and stage. Raises `MlflowError` if the id is taken."""
-        if not mapping.is_external_run_id(info.run_id):
+        if not is_external_run_id(info.run_id):
             raise invalid(f"Invalid run id {info.run_id[:80]!r}: it must have 32 lowercase hexadecimal digits.")
         values = {name: value for name, value in tags.items() if name != RUN_NAME_TAG}
         try:
@@ -252,7 +263,7 @@ class RunStore:
     async def set_experiment_deleted(self, experiment_id: str, *, deleted: bool) -> None:
         """Soft-delete or restore an experiment with all its runs. An interrupted call can be repeated."""
         experiment = await self._experiments.ensure(require("experiment_id", experiment_id))
-        if mapping.is_deleted(experiment) == deleted:
+        if is_deleted(experiment) == deleted:
             raise not_found(f"No {'active' if deleted else 'deleted'} Experiment with id={experiment_id} exists.")
         members = self._keys.edges_of(experiment.id, EdgeCode.MEMBERS)
 
@@ -317,7 +328,7 @@ class RunStore:
     async def _create(
         self, experiment_id: str, describe: Callable[[Context], RunInfo], tags: Mapping[str, str], deleted_time: int = 0
     ) -> Execution:
-        await define_built_in(self._backend, RUN_TYPE)
+        await self._backend.types.define_built_in(RUN_TYPE)
         serial = await self._db.serial()
         first, *rest = split_tags(tags)
 
@@ -336,7 +347,7 @@ class RunStore:
             return created
 
         created = await self._experiments.transact("create run", experiment_id, write)
-        self._remember(mapping.run_id_of(created), created.id)
+        self._remember(mlflow_run_id(created), created.id)
         for batch in rest:
             await self._backend.tags.tag(created.id, batch)
         return created
@@ -370,8 +381,8 @@ class RunStore:
             await self._db.transact("delete run" if deleted else "restore run", build)
 
     async def _write_stage(self, txn: TransactionBuilder, run: Execution, *, deleted: bool) -> None:
-        if mapping.is_deleted(run) != deleted:
-            custom = merge_properties(run.custom, {DELETED_TIME: now_ms() if deleted else None})
+        if is_deleted(run) != deleted:
+            custom = merge_properties(run.custom, {DELETED_PROPERTY: now_ms() if deleted else None})
             await self.write(txn, run, msgspec.structs.replace(run, custom=custom))
 
 

@@ -11,7 +11,22 @@ import msgspec
 from replica.client import KeyValue
 from replica.metadata.arguments import as_dict, as_text, as_tuple, one_of
 from replica.metadata.errors import InvalidValue, TypeConflict, UnknownType, missing_object
-from replica.metadata.model import BESTS, KINDS, NAME_BYTES_MAX, RESERVED, TYPES_MAX, Best, Kind, TypeDef
+from replica.metadata.model import (
+    BESTS,
+    DATASET_REFERENCE_TYPE,
+    EXPERIMENT,
+    FILE_TYPE,
+    KINDS,
+    LOGGED_MODEL_TYPE,
+    NAME_BYTES_MAX,
+    REGISTERED_MODEL_TYPE,
+    RESERVED,
+    RUN_TYPE,
+    TYPES_MAX,
+    Best,
+    Kind,
+    TypeDef,
+)
 from replica.metadata.properties import validate_declarations, validate_index, validate_name
 from replica.metadata.storage.codec import decode_object, decode_type, encode, index_entries
 from replica.metadata.storage.database import Database
@@ -22,6 +37,25 @@ BACKFILL_OPERATIONS: Final = 200
 """Conditions and index entries in one backfill transaction."""
 
 NO_METRICS: Final[Mapping[str, Best]] = MappingProxyType({})
+
+
+RUN_PROPERTIES: Final = {
+    "command": str,
+    "git_commit": str,
+    "git_dirty": bool,
+    "host": str,
+    "user": str,
+    "duration_s": float,
+}
+
+_BUILT_IN: Final[dict[str, tuple[Kind, dict[str, type], str]]] = {
+    EXPERIMENT: ("context", {}, "an experiment, as runs name it"),
+    RUN_TYPE: ("execution", RUN_PROPERTIES, "a run that start_run created"),
+    FILE_TYPE: ("artifact", {}, "a file or directory that a run logged"),
+    DATASET_REFERENCE_TYPE: ("artifact", {}, "a data set that a run logged as an input through MLflow's API"),
+    LOGGED_MODEL_TYPE: ("artifact", {}, "a model that was logged through MLflow's API"),
+    REGISTERED_MODEL_TYPE: ("context", {}, "the description and tags of a registered model"),
+}
 
 
 class TypeCatalog:
@@ -108,6 +142,19 @@ class TypeCatalog:
         if found.building:
             await self._backfill(key, found)
         return self._remember(await self.type_at(self._db.newest_revision, name, kind))
+
+    async def define_built_in(self, name: str) -> None:
+        """Define one of the package's own types on first use. Any other name is ignored."""
+        if name in _BUILT_IN:
+            kind, properties, description = _BUILT_IN[name]
+            await self.ensure_defined(name, validate_declarations(properties), kind, description)
+
+    async def find_type(self, kind: Kind, name: str, revision: int) -> TypeDef | None:
+        """Return a type from the cache or at a revision, or None. Only its name and number are sure to be current."""
+        if (cached := self.known_type(kind, name)) is not None:
+            return cached
+        item = await self._db.get_key(self._keys.type(kind, name), revision)
+        return None if item is None else await self.type_named(decode_type(item).number, revision)
 
     async def ensure_defined(self, name: str, properties: dict[str, Any], kind: Kind, description: str) -> None:
         """Define a built-in type on first use. Types only grow, so even a stale replica can show that it exists."""

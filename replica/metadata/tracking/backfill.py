@@ -13,15 +13,16 @@ from msgspec.structs import replace
 
 from replica.metadata.backend import Backend
 from replica.metadata.errors import resumed_elsewhere
+from replica.metadata.lifecycle.attempts import SUPERSEDED, read_attempts
+from replica.metadata.lifecycle.records import End, Header
 from replica.metadata.metrics.names import is_system_metric
 from replica.metadata.metrics.rows import Chunk
 from replica.metadata.metrics.series import STEP_MAX
 from replica.metadata.model import Artifact
 from replica.metadata.objects.params import read_params
 from replica.metadata.storage.keys import EdgeCode
-from replica.metadata.tracking.attempts import SUPERSEDED, read_attempts
 from replica.metadata.tracking.recorder import SIGNAL_TAG
-from replica.metadata.tracking.records import End, Header, LoggedFile, Params, Record, Tags
+from replica.metadata.tracking.records import LoggedFile, Params, Record, Tags
 
 
 class Backfill(msgspec.Struct, frozen=True, kw_only=True):

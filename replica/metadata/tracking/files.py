@@ -14,11 +14,12 @@ from typing import Any, Final
 import msgspec
 
 from replica.metadata.errors import InvalidValue
+from replica.metadata.lifecycle.records import Header
 from replica.metadata.model import FILE_TYPE, Artifact
 from replica.metadata.properties import validate_name
 from replica.metadata.storage.file_paths import UNASSIGNED, prefix_tag, upload_directory
 from replica.metadata.tracking.progress import progress_bar
-from replica.metadata.tracking.records import Header, LoggedFile
+from replica.metadata.tracking.records import LoggedFile
 from replica.metadata.tracking.settings import artifact_location
 
 MANIFEST_BYTES_MAX: Final = 16 << 10

@@ -14,6 +14,8 @@ from replica.client.port import scheme_of
 from replica.metadata.arguments import as_text, path_to_text, run_id_of
 from replica.metadata.backend import Backend
 from replica.metadata.errors import InvalidValue, NotFound, RunLost
+from replica.metadata.lifecycle.attempts import KEY_TAG, external_id_for
+from replica.metadata.lifecycle.records import Attempt
 from replica.metadata.metrics.points import validate_step
 from replica.metadata.model import RUN_TYPE, Artifact, Ref, now_ms
 from replica.metadata.objects.tags import validate_tags
@@ -22,7 +24,6 @@ from replica.metadata.storage.database import PREFIX
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.sync import Metadata
-from replica.metadata.tracking.attempts import KEY_TAG, external_id_for
 from replica.metadata.tracking.connections import CONNECTIONS
 from replica.metadata.tracking.files import fetch_files
 from replica.metadata.tracking.launch import detect_launch, validate_label
@@ -30,7 +31,6 @@ from replica.metadata.tracking.manager import TTL_S, run_config
 from replica.metadata.tracking.provenance import provenance
 from replica.metadata.tracking.ranks import RANK_TAG
 from replica.metadata.tracking.recorder import validate_params
-from replica.metadata.tracking.records import Attempt
 from replica.metadata.tracking.registry import model_aliases
 from replica.metadata.tracking.run import Run
 from replica.metadata.tracking.settings import LOCAL_URL, local_store, logger

@@ -8,10 +8,10 @@ from typing import Any
 
 from replica.client.errors import Indefinite, SynodError, Unavailable
 from replica.metadata.backend import Backend
+from replica.metadata.lifecycle.attempts import find_run
+from replica.metadata.lifecycle.records import Header
 from replica.metadata.model import AnyObject
-from replica.metadata.tracking.attempts import find_run
 from replica.metadata.tracking.files import UploadFailed
-from replica.metadata.tracking.records import Header
 from replica.metadata.tracking.recovery import SpooledRun, spooled_runs, upload_run
 from replica.metadata.tracking.settings import logger
 from replica.metadata.tracking.spool import logs_in

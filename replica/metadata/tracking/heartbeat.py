@@ -14,8 +14,8 @@ from typing import Final
 from replica.client.errors import Closed, LeaseUnknown, SynodError
 from replica.metadata.backend import Backend
 from replica.metadata.errors import RunLost
-from replica.metadata.tracking.lifecycle import lease_ended, reclaim_run
-from replica.metadata.tracking.records import Header
+from replica.metadata.lifecycle.records import Header
+from replica.metadata.lifecycle.states import lease_ended, reclaim_run
 from replica.platforms import now
 
 RENEWALS: Final = 3

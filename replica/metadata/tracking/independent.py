@@ -13,11 +13,12 @@ from typing import Any
 from replica.client.errors import Indefinite, SynodError, Unavailable
 from replica.metadata.backend import Backend
 from replica.metadata.errors import RunLost
+from replica.metadata.lifecycle.attempts import AttemptStarter, find_run, read_attempts
+from replica.metadata.lifecycle.creation import built_in_types, prepare_run
+from replica.metadata.lifecycle.records import Header
+from replica.metadata.lifecycle.states import end_run, require_owned_run
 from replica.metadata.objects.params import batches, write_params
 from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.tracking.attempts import AttemptStarter, find_run, read_attempts
-from replica.metadata.tracking.lifecycle import built_in_types, define_built_in, end_run, prepare_run, require_owned_run
-from replica.metadata.tracking.records import Header
 from replica.metadata.tracking.recovery import SpooledRun, spooled_runs, upload_run
 from replica.metadata.tracking.settings import logger
 
@@ -66,7 +67,7 @@ async def _replay_attempt(backend: Backend, header: Header) -> None:
             return
     lease = await prepare_run(backend, None)
     for name in built_in_types(header.begin):
-        await define_built_in(backend, name)
+        await backend.types.define_built_in(name)
     started = await AttemptStarter(backend, header, lease).start()
     with suppress(RunLost):  # a later attempt has resumed the run
         for batch in batches(attempt.params):

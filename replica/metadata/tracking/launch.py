@@ -7,8 +7,8 @@ from pathlib import PurePath
 from typing import Final
 
 from replica.metadata.arguments import as_int, storable_text
+from replica.metadata.lifecycle.records import Launch
 from replica.metadata.properties import validate_name
-from replica.metadata.tracking.records import Launch
 
 RANK_DIGITS_MAX: Final = 9
 

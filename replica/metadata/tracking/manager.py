@@ -15,6 +15,7 @@ from replica.client.errors import PermissionDenied, StorageFull
 from replica.metadata.arguments import as_dict, as_text, as_tuple, id_of, run_id_of, storable_text
 from replica.metadata.backend import Backend
 from replica.metadata.errors import InvalidValue, WrongState
+from replica.metadata.lifecycle.states import end_run
 from replica.metadata.metrics.points import validate_step
 from replica.metadata.model import CANCELED, FAILED, FILE_TYPE, LEASE_ENDED, Artifact, Context, Execution, Ref
 from replica.metadata.objects.deletion import ObjectDeleter
@@ -25,7 +26,6 @@ from replica.metadata.properties import validate_custom, validate_name
 from replica.metadata.storage.keys import EdgeCode, trailing_id
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.tracking import run as live
-from replica.metadata.tracking.lifecycle import end_run
 from replica.metadata.tracking.recorder import RunConfig, validate_params
 from replica.metadata.tracking.run import Run
 from replica.metadata.tracking.system_metrics import SystemMonitor

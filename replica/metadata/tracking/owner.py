@@ -17,6 +17,7 @@ from replica.client.errors import Closed, SynodError
 from replica.client.port import scheme_of
 from replica.metadata.backend import Backend
 from replica.metadata.errors import RunLost
+from replica.metadata.lifecycle.records import End, Header
 from replica.metadata.model import CANCELED, RUN_TYPE, Artifact, Execution, now_ms
 from replica.metadata.tracking.file_queue import FileWork
 from replica.metadata.tracking.files import UploadFailed
@@ -24,7 +25,7 @@ from replica.metadata.tracking.handover import recover_attempts
 from replica.metadata.tracking.heartbeat import Heartbeat
 from replica.metadata.tracking.local import LocalStoreRefused
 from replica.metadata.tracking.recorder import SIGNAL_TAG, Recorder, RunConfig
-from replica.metadata.tracking.records import Cursor, End, Header
+from replica.metadata.tracking.records import Cursor
 from replica.metadata.tracking.settings import logger, spool_root
 from replica.metadata.tracking.signals import SIGTERM, TERMINATION_TIMEOUT_S
 from replica.metadata.tracking.spool import logs_in

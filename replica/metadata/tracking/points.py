@@ -13,6 +13,7 @@ from replica.client import Delete, Put
 from replica.kv.operations import Simple
 from replica.metadata.backend import Backend
 from replica.metadata.errors import RunLost
+from replica.metadata.lifecycle.records import Header
 from replica.metadata.metrics.points import CHUNK_POINTS
 from replica.metadata.metrics.rows import Chunk
 from replica.metadata.metrics.summaries import WriterSummary, merge_summaries, summarize
@@ -20,7 +21,7 @@ from replica.metadata.model import Point
 from replica.metadata.storage.codec import encode
 from replica.metadata.storage.keys import WINDOW_STEPS, hexadecimal
 from replica.metadata.storage.reads import ReadSet
-from replica.metadata.tracking.records import Header, Points
+from replica.metadata.tracking.records import Points
 
 WRITES_MAX: Final = 244
 """Operations in one transaction, in addition to the cursor and the run's conditions."""

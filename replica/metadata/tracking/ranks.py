@@ -12,9 +12,7 @@ from typing import Final
 from replica.client.errors import Indefinite, Overloaded, StorageFull, Unavailable
 from replica.metadata.backend import Backend
 from replica.metadata.errors import InvalidValue, NotFound, resumed_elsewhere
-from replica.metadata.model import COMPLETE, RUNNING, Execution
-from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.tracking.attempts import (
+from replica.metadata.lifecycle.attempts import (
     KEY_TAG,
     StoredAttempt,
     bind_header,
@@ -22,8 +20,10 @@ from replica.metadata.tracking.attempts import (
     read_attempts,
     restarts_since,
 )
-from replica.metadata.tracking.records import Attempt, Header
-from replica.metadata.tracking.resume import already_complete
+from replica.metadata.lifecycle.records import Attempt, Header
+from replica.metadata.lifecycle.resume import already_complete
+from replica.metadata.model import COMPLETE, RUNNING, Execution
+from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.tracking.settings import logger
 from replica.platforms import now
 

@@ -15,6 +15,7 @@ import msgspec
 from replica.client import Options
 from replica.metadata.arguments import as_dict, as_text
 from replica.metadata.errors import InvalidValue
+from replica.metadata.lifecycle.records import Header
 from replica.metadata.metrics.names import flatten_metric
 from replica.metadata.metrics.points import validate_metric_name, validate_metric_value, validate_step
 from replica.metadata.metrics.series import STEP_MAX
@@ -24,7 +25,7 @@ from replica.metadata.space.deleter import validate_retention
 from replica.metadata.tracking.file_copies import FileCopies
 from replica.metadata.tracking.file_queue import FileQueue
 from replica.metadata.tracking.files import UnusableSource, UploadFailed, as_path, store_files
-from replica.metadata.tracking.records import Header, LoggedFile, Params, Points, Tags
+from replica.metadata.tracking.records import LoggedFile, Params, Points, Tags
 from replica.metadata.tracking.redaction import REDACTED, redact
 from replica.metadata.tracking.settings import logger
 from replica.metadata.tracking.spool import LogKind, LogWriter

@@ -2,92 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Any, Final, TypeAlias
+from typing import Any, TypeAlias
 
 import msgspec
 
-FORMAT: Final = 1
-ATTEMPT_FORMAT: Final = 2
-"""The format of a log with an `Attempt`, which a reader of format 1 would upload without resuming the run."""
-
-FORMATS: Final = (FORMAT, ATTEMPT_FORMAT)
-
-
-class Begin(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """Everything needed to create a run."""
-
-    type: str
-    name: str | None = None
-    external_id: str | None = None
-    inputs: list[tuple[str, int]] = []
-    contexts: list[int | str] = []
-    properties: dict[str, Any] = {}
-    custom: dict[str, Any] = {}
-    parent: int | str | None = None
-    """An id, or the external id of a run that may not have one yet."""
-    tags: dict[str, str | None] = {}
-    time_ms: int = 0
-
-
-class Launch(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """One start of a job's processes, and the place of a process in it."""
-
-    rank: int = 0
-    name: str = ""
-    """The same in all ranks."""
-    unique: bool = False
-    """No other launch has this name."""
-    restarts: dict[str, int] = {}
-    """How often each launcher has restarted the job, outermost first."""
-    explicit: bool = False
-    """The caller has named the rank or the attempt."""
-    distributed: bool = False
-    """The environment describes a process group. Without one, the tasks of a launch may be independent."""
-
-
-class Attempt(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A process's request to resume a run, or as a rank other than 0, to join it."""
-
-    run: int | str
-    """An id, or the external id of a run that is created unless it exists."""
-    launch: Launch
-    time_ms: int
-    step: int | None = None
-    reopen: bool = False
-    owner: str = ""
-    """Once the attempt is in the store: the key of the spool of its rank 0."""
-    first_step: int | None = None
-    """Once the attempt is in the store: its first default step."""
-    params: dict[str, Any] = {}
-    end: End | None = None
-    """The parameters and the result of a rank that has not joined, in case it is an independent task."""
-
-
-class Header(msgspec.Struct, frozen=True, kw_only=True):
-    """The header of a spool log, which identifies its run. It holds no credentials."""
-
-    key: str
-    """Random; names the run's directory in the spool."""
-    url: str
-    prefix: str
-    actor: str
-    id: int = 0
-    """0 while the run is not known to exist in the store."""
-    created_ms: int = 0
-    """The run's creation time, which distinguishes it from an object with the same id in another store."""
-    turn: int = 0
-    """The fencing token: the revision at which the run was resumed, or 0."""
-    begin: Begin | None = None
-    """For a run that may have started without the store."""
-    format: int = FORMAT
-    store: str = ""
-    """The id of the store; empty until the run has reached it."""
-    attempt: Attempt | None = None
-
-    @property
-    def ref(self) -> int | str:
-        """The run's id, or until it has one, its external id."""
-        return self.id or (self.key if self.attempt is None else self.attempt.run)
+from replica.metadata.lifecycle.records import Begin, End, Header  # noqa: F401 - pickles of runs name them here
 
 
 class Points(msgspec.Struct, frozen=True, array_like=True, tag=0, omit_defaults=True):
@@ -136,26 +55,6 @@ class LoggedFile(msgspec.Struct, frozen=True, array_like=True, tag=4):
     keep: int = 0
     """If not 0, all but this many of the run's checkpoints that match `pattern` are deleted afterwards."""
     pattern: str = ""
-
-
-class OutputSpec(msgspec.Struct, frozen=True, array_like=True):
-    """An output to publish."""
-
-    arguments: dict[str, Any]
-    role: str
-
-
-class End(msgspec.Struct, frozen=True, array_like=True, tag=5):
-    """The result of the run."""
-
-    state: str
-    error: str = ""
-    time_ms: int = 0
-    outputs: list[OutputSpec] = []
-    properties: dict[str, Any] = {}
-    custom: dict[str, Any] = {}
-    fenced: bool = False
-    """The process may have lost its lease and must not reclaim it: publish only if the lease still exists."""
 
 
 Record: TypeAlias = Points | Params | Tags | Input | LoggedFile | End

@@ -13,11 +13,12 @@ import msgspec
 from replica.client.errors import Indefinite, SynodError, Unavailable
 from replica.metadata.backend import Backend
 from replica.metadata.errors import WrongLayout
+from replica.metadata.lifecycle.records import End, Header
+from replica.metadata.lifecycle.states import end_run
 from replica.metadata.model import FAILED, LEASE_ENDED, Execution
 from replica.metadata.tracking.files import UploadFailed
-from replica.metadata.tracking.lifecycle import end_run
 from replica.metadata.tracking.log_liveness import recorded_writer
-from replica.metadata.tracking.records import Cursor, End, Header
+from replica.metadata.tracking.records import Cursor
 from replica.metadata.tracking.settings import logger, spool_root
 from replica.metadata.tracking.spool import HEADER_FILE, Log, logs_in
 from replica.metadata.tracking.uploader import Uploader

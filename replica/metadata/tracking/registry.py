@@ -9,11 +9,11 @@ from replica.metadata.arguments import as_tuple
 from replica.metadata.assets.versions import LATEST, validate_alias, validate_asset_name
 from replica.metadata.backend import Backend
 from replica.metadata.errors import InvalidValue
+from replica.metadata.lifecycle.outputs import contexts_of, link_output
 from replica.metadata.model import FILE_TYPE, Artifact
 from replica.metadata.objects.writer import new_object
 from replica.metadata.storage.file_paths import parse_path
 from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.tracking.outputs import contexts_of, link_output
 from replica.metadata.tracking.records import LoggedFile
 
 ALIASES_MAX = 16

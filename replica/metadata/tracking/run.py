@@ -18,6 +18,12 @@ from replica.client.errors import Indefinite, Overloaded, StorageFull, SynodErro
 from replica.metadata.arguments import as_dict, as_text, id_of, path_to_text, storable_text
 from replica.metadata.backend import Backend, BackendOwner
 from replica.metadata.errors import InvalidValue, NotFound, WrongState
+from replica.metadata.lifecycle.attempts import AttemptStarter
+from replica.metadata.lifecycle.creation import create_run, prepare_run
+from replica.metadata.lifecycle.outputs import Output, OutputList, check_unclaimed
+from replica.metadata.lifecycle.records import ATTEMPT_FORMAT, Attempt, Begin, End, Header
+from replica.metadata.lifecycle.resume import NO_FENCE, next_step, resume_run
+from replica.metadata.lifecycle.states import read_owned_run
 from replica.metadata.model import CANCELED, COMPLETE, FAILED, RUN_TYPE, Artifact, Execution, Kind, Ref, now_ms
 from replica.metadata.objects import staging
 from replica.metadata.properties import (
@@ -28,21 +34,17 @@ from replica.metadata.properties import (
     validate_properties,
 )
 from replica.metadata.storage.keys import EdgeCode
-from replica.metadata.tracking.attempts import AttemptStarter
 from replica.metadata.tracking.file_queue import FileQueue
 from replica.metadata.tracking.files import validate_artifact_name
 from replica.metadata.tracking.handover import recover_attempts
 from replica.metadata.tracking.heartbeat import Heartbeat
 from replica.metadata.tracking.independent import upload_own_attempts
-from replica.metadata.tracking.lifecycle import create_run, prepare_run, read_owned_run
-from replica.metadata.tracking.outputs import Output, OutputList, check_unclaimed
 from replica.metadata.tracking.owner import ANSWER_TIMEOUT_S, TERMINATED, Owner
 from replica.metadata.tracking.ranks import is_worker, wait_to_join
 from replica.metadata.tracking.recorder import Recorder, RunConfig, validate_params
-from replica.metadata.tracking.records import ATTEMPT_FORMAT, Attempt, Begin, End, Header, Input
+from replica.metadata.tracking.records import Input
 from replica.metadata.tracking.recovery import recover_before_resume
 from replica.metadata.tracking.registry import model_aliases
-from replica.metadata.tracking.resume import NO_FENCE, next_step, resume_run
 from replica.metadata.tracking.settings import logger
 from replica.metadata.tracking.signals import SIGTERM, raised_by_handler
 from replica.metadata.tracking.system_metrics import SystemMonitor

@@ -33,8 +33,9 @@ from replica.atomic_files import (
 )
 from replica.client.forking import GUARD
 from replica.metadata.errors import WrongLayout
+from replica.metadata.lifecycle.records import FORMATS, Header
 from replica.metadata.tracking.log_liveness import WriterMark, writer_liveness
-from replica.metadata.tracking.records import FORMATS, Cursor, Header, Points, Record
+from replica.metadata.tracking.records import Cursor, Points, Record
 from replica.metadata.tracking.settings import logger
 from replica.ownership.process import Liveness
 from replica.platforms import O_BINARY

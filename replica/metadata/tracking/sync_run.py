@@ -11,9 +11,9 @@ from typing import Any, Protocol, Self
 from replica.client import AsyncStore, Store
 from replica.client.errors import Closed
 from replica.metadata.errors import WrongState
+from replica.metadata.lifecycle.outputs import Output
 from replica.metadata.model import COMPLETE, Artifact, Execution, Ref
 from replica.metadata.store import AsyncMetadata
-from replica.metadata.tracking.outputs import Output
 from replica.metadata.tracking.run import Run
 from replica.metadata.tracking.signals import SIGTERM
 

@@ -19,6 +19,11 @@ from replica.client.transport.interface import is_starting
 from replica.kv.operations import Simple, Transacted, Transaction
 from replica.metadata.backend import Backend
 from replica.metadata.errors import AlreadyExists, NotFound, RunLost, UnitTooLarge, WrongState
+from replica.metadata.lifecycle.attempts import AttemptStarter
+from replica.metadata.lifecycle.creation import built_in_types, create_run, prepare_run
+from replica.metadata.lifecycle.outputs import Publication
+from replica.metadata.lifecycle.records import End, Header
+from replica.metadata.lifecycle.states import is_unfinished, lease_ended, require_owned_run, run_keys, write_state
 from replica.metadata.metrics.rows import pack_rows
 from replica.metadata.model import COMPLETE, FAILED, FILE_TYPE, RUN_TYPE, AnyObject, Artifact, Execution
 from replica.metadata.objects import staging
@@ -34,25 +39,12 @@ from replica.metadata.storage.keys import LAYOUT_3, EdgeCode
 from replica.metadata.storage.reads import ReadSet
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.tracking import points
-from replica.metadata.tracking.attempts import AttemptStarter
 from replica.metadata.tracking.backfill import Backfill, plan_backfill
 from replica.metadata.tracking.file_uploader import FileRegistrar, FileUploader, waiting_files
 from replica.metadata.tracking.files import UnusableSource, UploadFailed, store_files
 from replica.metadata.tracking.heartbeat import Heartbeat
-from replica.metadata.tracking.lifecycle import (
-    built_in_types,
-    create_run,
-    define_built_in,
-    is_unfinished,
-    lease_ended,
-    prepare_run,
-    require_owned_run,
-    run_keys,
-    write_state,
-)
-from replica.metadata.tracking.outputs import Publication
 from replica.metadata.tracking.ranks import join_attempt
-from replica.metadata.tracking.records import Cursor, End, Header, Input, LoggedFile, Params, Points, Record, Tags
+from replica.metadata.tracking.records import Cursor, Input, LoggedFile, Params, Points, Record, Tags
 from replica.metadata.tracking.registry import register_file
 from replica.metadata.tracking.settings import LOCAL_ANSWER_TIMEOUT_S, LOCAL_URL, logger
 from replica.metadata.tracking.spool import Batch, Log
@@ -142,7 +134,7 @@ class Uploader:
         lease = await prepare_run(self.backend, None if heartbeat is None else heartbeat.grant)
         self._answered_at = now()
         for name in built_in_types(begin):  # in a new store, each takes a round
-            await define_built_in(self.backend, name)
+            await self.backend.types.define_built_in(name)
             self._answered_at = now()
         if self.header.attempt is not None:
             starter = AttemptStarter(self.backend, self.header, lease, self.note_answer)
@@ -388,7 +380,7 @@ class Uploader:
         backend, run = self.backend, self.header.id
         if isinstance(record, LoggedFile):
             stored = await self.store_copy(log, record)
-            await (backend.assets.version_type("model") if record.model else define_built_in(backend, FILE_TYPE))
+            await (backend.assets.version_type("model") if record.model else backend.types.define_built_in(FILE_TYPE))
             return "log model" if record.model else "log artifact", lambda txn: register_file(backend, txn, run, stored)
 
         async def write(txn: TransactionBuilder) -> None:

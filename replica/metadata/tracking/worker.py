@@ -22,12 +22,13 @@ from replica.client import AsyncStore, Store
 from replica.client.errors import SynodError
 from replica.metadata.backend import Backend
 from replica.metadata.errors import RunLost
+from replica.metadata.lifecycle.records import Header
 from replica.metadata.model import RUNNING, Artifact
 from replica.metadata.tracking.file_queue import FileWork
 from replica.metadata.tracking.files import UploadFailed
 from replica.metadata.tracking.owner import ANSWER_TIMEOUT_S, RETRY_S, UPLOAD_EVERY_S, is_embedded
 from replica.metadata.tracking.recorder import Recorder, RunConfig
-from replica.metadata.tracking.records import Cursor, Header
+from replica.metadata.tracking.records import Cursor
 from replica.metadata.tracking.settings import spool_root
 from replica.metadata.tracking.shutdown import survive_exit
 from replica.metadata.tracking.signals import SIGTERM, TERMINATION_TIMEOUT_S

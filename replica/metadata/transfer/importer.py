@@ -40,7 +40,6 @@ from replica.metadata.storage.codec import encode
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.traces.store import TraceStore, open_traces
-from replica.metadata.tracking.lifecycle import define_built_in
 from replica.metadata.tracking.recorder import validate_params
 from replica.metadata.transfer.conflicts import decide
 from replica.metadata.transfer.exporter import origin_of
@@ -231,7 +230,7 @@ class _Importer:
                 self.report.there[f"{record.kind}s"] += 1
         fresh = [self._in_own_asset(each) for each in batch if each.id not in known]
         for record in fresh:
-            await define_built_in(self._metadata.backend, record.type)
+            await self._metadata.backend.types.define_built_in(record.type)
             if record.asset:
                 await self._metadata.backend.assets.version_type(self._assets[record.asset])
         try:

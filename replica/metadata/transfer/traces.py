@@ -13,7 +13,7 @@ import msgspec
 
 from replica.datasets.content.errors import ContentError
 from replica.metadata.errors import InvalidValue
-from replica.metadata.mlflow.mapping import padded_native_id
+from replica.metadata.identifiers import padded_native_id
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.traces import model
 from replica.metadata.traces.model import SOURCE_RUN, Span, Trace, TraceInfo

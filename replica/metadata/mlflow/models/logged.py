@@ -15,15 +15,7 @@ from replica.metadata.errors import NotFound, WrongState
 from replica.metadata.mlflow.entities import Metric, Pair, json_number
 from replica.metadata.mlflow.errors import MlflowError, invalid, not_found
 from replica.metadata.mlflow.experiments import ExperimentStore, require_active
-from replica.metadata.mlflow.mapping import (
-    DELETED_TIME,
-    MODEL_PREFIX,
-    artifact_uri_in,
-    experiment_id_of,
-    is_deleted,
-    parse_param,
-    spelling_of,
-)
+from replica.metadata.mlflow.mapping import MODEL_PREFIX, artifact_uri_in, experiment_id_of, parse_param, spelling_of
 from replica.metadata.mlflow.models import mapping
 from replica.metadata.mlflow.models.entities import LoggedModel, LoggedModelData, LoggedModelInfo, ModelStatus
 from replica.metadata.mlflow.models.locations import Locations
@@ -32,13 +24,22 @@ from replica.metadata.mlflow.models.tags import write_first_tags, write_other_ta
 from replica.metadata.mlflow.points import PointLog
 from replica.metadata.mlflow.tags import split_tags, write_tags
 from replica.metadata.mlflow.validation import validate_count, validate_length
-from replica.metadata.model import LIVE, LOGGED_MODEL_TYPE, Artifact, Context, Execution, Point, now_ms
+from replica.metadata.model import (
+    DELETED_PROPERTY,
+    LIVE,
+    LOGGED_MODEL_TYPE,
+    Artifact,
+    Context,
+    Execution,
+    Point,
+    is_deleted,
+    now_ms,
+)
 from replica.metadata.objects.params import PARAMS_MAX, VALUE_BYTES_MAX, decode_param, read_params, write_params
 from replica.metadata.objects.writer import new_object, updated_object
 from replica.metadata.properties import validate_name
 from replica.metadata.storage.keys import EdgeCode, trailing_id
 from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.tracking.lifecycle import define_built_in
 
 NAME_CHARACTERS_MAX: Final = 500
 
@@ -72,7 +73,7 @@ class LoggedModelStore:
         native_tags, texts = mapping.validate_tag_sizes(tags), _validate_params(params)
         first_params, *other_params = split_tags(texts)
         model_id = f"m-{uuid.uuid4().hex}"
-        await define_built_in(self._backend, LOGGED_MODEL_TYPE)
+        await self._backend.types.define_built_in(LOGGED_MODEL_TYPE)
         serial = await self._db.serial()
 
         async def write(txn: TransactionBuilder, experiment: Context) -> Artifact:
@@ -203,7 +204,7 @@ class LoggedModelStore:
 
     async def delete(self, model_id: str) -> None:
         """Soft-delete a model. Its files and the versions that were registered from it stay."""
-        await self._update(model_id, lambda _: {DELETED_TIME: now_ms()})
+        await self._update(model_id, lambda _: {DELETED_PROPERTY: now_ms()})
 
     async def set_tags(self, model_id: str, tags: Sequence[Pair]) -> None:
         """Set tags."""

@@ -13,12 +13,12 @@ from replica.metadata.mlflow.entities import Metric
 from replica.metadata.mlflow.errors import invalid
 from replica.metadata.mlflow.experiments import ExperimentStore
 from replica.metadata.mlflow.filters import LISTS, NUMERIC, TEXT, Condition, Grammar, compile_condition, parse_filter
-from replica.metadata.mlflow.mapping import experiment_id_of, is_deleted
+from replica.metadata.mlflow.mapping import experiment_id_of
 from replica.metadata.mlflow.models.entities import DatasetFilter, LoggedModel, LoggedModelInfo, ModelOrder, ModelStatus
 from replica.metadata.mlflow.models.logged import LoggedModelStore
 from replica.metadata.mlflow.models.mapping import to_logged_info
 from replica.metadata.mlflow.paging import SortKey, paginate, validate_max_results
-from replica.metadata.model import LOGGED_MODEL_TYPE, SERIAL_BITS, Artifact
+from replica.metadata.model import LOGGED_MODEL_TYPE, SERIAL_BITS, Artifact, is_deleted
 from replica.metadata.objects.params import read_params
 from replica.metadata.objects.tags import decode_tag
 from replica.metadata.storage.keys import EdgeCode, hexadecimal, trailing_id

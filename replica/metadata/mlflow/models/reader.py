@@ -12,10 +12,9 @@ from replica.metadata.assets.renaming import RETIRED
 from replica.metadata.assets.versions import LATEST, VERSIONS_PER_READ
 from replica.metadata.backend import Backend
 from replica.metadata.errors import NotFound
-from replica.metadata.mlflow.built_in import find_type
+from replica.metadata.identifiers import mlflow_run_id
 from replica.metadata.mlflow.errors import MlflowError, invalid, not_found
 from replica.metadata.mlflow.listing_cache import ListingCache
-from replica.metadata.mlflow.mapping import run_id_of
 from replica.metadata.mlflow.models import mapping
 from replica.metadata.mlflow.models.entities import Alias, ModelVersion, RegisteredModel
 from replica.metadata.mlflow.models.locations import Locations
@@ -126,7 +125,7 @@ class RegistryReader:
     async def heads(self, assets: Sequence[Asset], revision: int) -> list[ModelHead]:
         """Read the contexts and tags of models."""
         reader = self._backend.reader
-        typedef = await find_type(self._backend, "context", REGISTERED_MODEL_TYPE, revision)
+        typedef = await self._backend.types.find_type("context", REGISTERED_MODEL_TYPE, revision)
         ids = await reader.ids_by_name([typedef] if typedef else [], [asset.name for asset in assets], revision)
         stored, tags, last_versions = await asyncio.gather(
             reader.read_stored(ids, revision),
@@ -179,7 +178,7 @@ class RegistryReader:
             return stored
         runs = await self._backend.reader.neighbours(version, EdgeCode.PRODUCERS, revision, Execution)
         return VersionDetails(
-            source=self._locations.to_mlflow(version.uri), run_id=run_id_of(runs[0]) if runs else None
+            source=self._locations.to_mlflow(version.uri), run_id=mlflow_run_id(runs[0]) if runs else None
         )
 
     async def stages(self, versions: Sequence[Artifact], revision: int) -> list[str]:

@@ -18,7 +18,6 @@ from replica.metadata.model import REGISTERED_MODEL_TYPE, Asset, Context, now_ms
 from replica.metadata.objects.writer import new_object
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.store import AsyncMetadata
-from replica.metadata.tracking.lifecycle import define_built_in
 
 R = TypeVar("R")
 
@@ -130,7 +129,7 @@ class RegisteredModelStore:
         return await self._db.transact(action, build, reading=True)
 
     async def _define_types(self) -> None:
-        await define_built_in(self._backend, REGISTERED_MODEL_TYPE)
+        await self._backend.types.define_built_in(REGISTERED_MODEL_TYPE)
         await self._backend.assets.version_type("model")
 
     async def _finish_own_rename(self) -> None:

@@ -15,11 +15,13 @@ from replica.metadata.mlflow.entities import ACTIVE, DELETED, Dataset, Experimen
 from replica.metadata.mlflow.models.locations import proxied_path
 from replica.metadata.model import (
     DATASET_REFERENCE_TYPE,
+    DELETED_PROPERTY,
     EXPERIMENT,
     NAME_BYTES_MAX,
     AnyObject,
     Artifact,
     Context,
+    is_deleted,
     now_ms,
 )
 from replica.metadata.properties import merge_properties
@@ -84,12 +86,12 @@ class ExperimentImporter:
         elif merge.may_remove(f"the experiment {here.name!r}", changed=merge.is_changed(await self._fields(here))):
             changes = {"name": await self._free_name(here.name or "", origin), "lifecycle_stage": DELETED}
             await merge.log(changes)
-            await job.rewrite(here, name=changes["name"], custom={mapping.DELETED_TIME: now_ms()} | here.custom)
+            await job.rewrite(here, name=changes["name"], custom={DELETED_PROPERTY: now_ms()} | here.custom)
             await merge.retire(changes)
             job.count("contexts", removed=1)
 
     async def _fields(self, here: Context) -> dict[str, Any]:
-        stage = DELETED if mapping.is_deleted(here) else ACTIVE
+        stage = DELETED if is_deleted(here) else ACTIVE
         return {"name": here.name, "lifecycle_stage": stage} | prefixed("tags", await self._job.metadata.tags(here))
 
     async def _update(self, here: Context, row: Row, tags: dict[str, str]) -> Context:
@@ -107,9 +109,7 @@ class ExperimentImporter:
         changes = await merge.begin(label, ours, theirs)
         time_ms = max(here.update_time_ms, row["last_update_time"] or 0)
         if is_own and (time_ms != here.update_time_ms or changes.keys() & {"name", "lifecycle_stage"}):
-            deleted = (
-                {mapping.DELETED_TIME: time_ms if stage == DELETED else None} if "lifecycle_stage" in changes else {}
-            )
+            deleted = {DELETED_PROPERTY: time_ms if stage == DELETED else None} if "lifecycle_stage" in changes else {}
             custom = merge_properties(here.custom, deleted)
             here = await job.rewrite(here, name=changes.get("name", here.name), custom=custom, update_time_ms=time_ms)
             job.count("contexts", updated=1)
@@ -148,7 +148,7 @@ class ExperimentImporter:
         if isinstance(same_id, Context) and same_id.create_time_ms == row["creation_time"]:
             return same_id
         named = await self._named(shorten(str(row["name"])))
-        return None if named is None or mapping.is_deleted(named) or row["lifecycle_stage"] == DELETED else named
+        return None if named is None or is_deleted(named) or row["lifecycle_stage"] == DELETED else named
 
     async def _named(self, name: str) -> AnyObject | None:
         with suppress(NotFound, UnknownType):

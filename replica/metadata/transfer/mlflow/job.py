@@ -22,7 +22,6 @@ from replica.metadata.mlflow.tags import split_tags
 from replica.metadata.model import NAME_BYTES_MAX, SERIAL_BITS, AnyObject, Artifact, Context, EdgeKind, Execution, Point
 from replica.metadata.objects.tags import TAG_BYTES_MAX, tag_bytes_max
 from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.tracking.lifecycle import define_built_in
 from replica.metadata.transfer.mlflow.schema import DERIVED_TABLES
 from replica.metadata.transfer.mlflow.source import SourceDatabase
 from replica.metadata.transfer.report import ImportReport, TableCount
@@ -146,7 +145,7 @@ class ImportJob:
     ) -> O:
         """Create an object of a built-in type with the given fields, in one transaction with its origin key."""
         backend = self.backend
-        await define_built_in(backend, type_name)
+        await backend.types.define_built_in(type_name)
         serial = await backend.db.serial()
         is_context = Context in kind.__mro__
 

@@ -8,10 +8,10 @@ from typing import Any, Final, get_args
 from msgspec.structs import replace
 
 from replica.metadata.mlflow.entities import ACTIVE, DELETED, Metric
-from replica.metadata.mlflow.mapping import DELETED_TIME, MODEL_PREFIX, experiment_id_of, is_deleted
+from replica.metadata.mlflow.mapping import MODEL_PREFIX, experiment_id_of
 from replica.metadata.mlflow.models import mapping
 from replica.metadata.mlflow.models.entities import ModelStatus
-from replica.metadata.model import LOGGED_MODEL_TYPE, Artifact, Point, now_ms
+from replica.metadata.model import DELETED_PROPERTY, LOGGED_MODEL_TYPE, Artifact, Point, is_deleted, now_ms
 from replica.metadata.properties import merge_properties
 from replica.metadata.transfer.mlflow.artifacts import ArtifactCopier
 from replica.metadata.transfer.mlflow.baselines import Baselines, Fields, Merge, prefixed
@@ -68,7 +68,7 @@ class LoggedModelImporter:
             status_message=row["status_message"],
         )
         updated_ms = row["last_updated_timestamp_ms"] or 0
-        deleted = {DELETED_TIME: updated_ms} if row["lifecycle_stage"] == DELETED else {}
+        deleted = {DELETED_PROPERTY: updated_ms} if row["lifecycle_stage"] == DELETED else {}
         theirs = _to_fields(details, tags, deleted=bool(deleted))
         points, checksum = source.totals(POINTS_TABLE, model_id)
         content = fingerprint(details, theirs, params, updated_ms, points, checksum)
@@ -136,7 +136,7 @@ class LoggedModelImporter:
         custom = here.custom | mapping.details_property(details)
         if "lifecycle_stage" in changes:
             custom = merge_properties(
-                custom, {DELETED_TIME: time_ms if changes["lifecycle_stage"] == DELETED else None}
+                custom, {DELETED_PROPERTY: time_ms if changes["lifecycle_stage"] == DELETED else None}
             )
         if (custom, time_ms) != (here.custom, here.update_time_ms):
             await self._job.rewrite(here, custom=custom, uri=files, update_time_ms=time_ms)
@@ -147,7 +147,7 @@ class LoggedModelImporter:
         if not isinstance(here := await job.by_external_id(MODEL_PREFIX + merge.identity), Artifact):
             await merge.forget()
         elif not is_deleted(here) and merge.may_remove(label, changed=merge.is_changed(await self._fields(here))):
-            await job.rewrite(here, custom=here.custom | {DELETED_TIME: now_ms()})
+            await job.rewrite(here, custom=here.custom | {DELETED_PROPERTY: now_ms()})
             await merge.retire({"lifecycle_stage": DELETED})
             job.count("artifacts", removed=1)
 

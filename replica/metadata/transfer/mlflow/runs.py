@@ -13,14 +13,14 @@ from msgspec.structs import replace
 
 from replica.metadata.mlflow import MlflowError, mapping
 from replica.metadata.mlflow.entities import ACTIVE, DELETED, RunInfo, to_pairs
-from replica.metadata.mlflow.mapping import ARTIFACT_URI, DELETED_TIME, PARENT_TAG, RUN_NAME_TAG, SPELLING
-from replica.metadata.model import RUN_TYPE, RUNNING, Context, EdgeKind, Execution, Point
+from replica.metadata.mlflow.mapping import ARTIFACT_URI, PARENT_TAG, RUN_NAME_TAG, SPELLING
+from replica.metadata.model import DELETED_PROPERTY, RUN_TYPE, RUNNING, Context, EdgeKind, Execution, Point, is_deleted
 from replica.metadata.objects.params import batches, write_params
 from replica.metadata.objects.tags import decode_tag
+from replica.metadata.objects.types import RUN_PROPERTIES
 from replica.metadata.properties import merge_properties
 from replica.metadata.storage.keys import EdgeCode
 from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.tracking.lifecycle import RUN_PROPERTIES
 from replica.metadata.transfer.mlflow.artifacts import ArtifactCopier
 from replica.metadata.transfer.mlflow.baselines import Baselines, Fields, Merge, prefixed
 from replica.metadata.transfer.mlflow.experiments import ExperimentImporter
@@ -163,8 +163,10 @@ class RunImporter:
             before = await writer.read_for_update(txn, identity)
             assert isinstance(before, Execution)
             current = mapping.to_run_info(before, await store.runs.read_experiment_id(txn, identity))
-            fields = mapping.run_fields(replace(current, **attributes), before.custom.get(DELETED_TIME, deleted_time))
-            cleared = dict.fromkeys((DELETED_TIME, ARTIFACT_URI, mapping.END_TIME, mapping.SCHEDULED))
+            fields = mapping.run_fields(
+                replace(current, **attributes), before.custom.get(DELETED_PROPERTY, deleted_time)
+            )
+            cleared = dict.fromkeys((DELETED_PROPERTY, ARTIFACT_URI, mapping.END_TIME, mapping.SCHEDULED))
             fields["custom"] = merge_properties(before.custom, cleared | fields["custom"])
             fields["properties"] = merge_properties(before.properties, {"duration_s": None} | fields["properties"])
             if before.type != RUN_TYPE:  # its names are unique, and it may not declare a duration
@@ -191,7 +193,7 @@ class RunImporter:
         job, run_id = self._job, run_id_here(merge.identity)
         if (here := await job.by_external_id(run_id)) is None:
             await merge.forget()
-        elif not mapping.is_deleted(here):
+        elif not is_deleted(here):
             ours = _to_fields(await job.store.runs.info(run_id), await job.metadata.tags(here))
             if merge.may_remove(f"the run {run_id}", changed=merge.is_changed(ours)):
                 await job.store.runs.delete(here.id)

@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Iterator, Mapping
 from typing import Any, Final, Protocol, TypeAlias
 
-from replica.metadata.mlflow.mapping import is_external_run_id
+from replica.metadata.identifiers import is_external_run_id
 from replica.metadata.transfer.databases import column_names, convert_columns, count_rows, ensure_index
 from replica.metadata.transfer.mlflow.schema import BULK_TABLES, LOOKUP_COLUMNS, column_type
 

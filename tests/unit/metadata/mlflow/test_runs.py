@@ -7,6 +7,7 @@ import pytest
 
 from replica.metadata.mlflow import MlflowError, mapping
 from replica.metadata.mlflow.entities import Dataset, DatasetInput, Metric, Pair
+from replica.metadata.model import ACTIVE_FILTER
 
 
 def as_dict(pairs):
@@ -167,10 +168,10 @@ async def test_a_deleted_run_is_hidden_and_read_only_until_it_is_restored(mlflow
     await mlflow.logger.log_batch(run_id, [Metric("m", 1.0, 1)])
     await other.runs.delete(identity)
     assert await error_code(mlflow.logger.log_batch(run_id, [Metric("m", 1.0, 2)])) == "INVALID_PARAMETER_VALUE"
-    assert not await mlflow.metadata.find("synod.run", mapping.ACTIVE_FILTER)
+    assert not await mlflow.metadata.find("synod.run", ACTIVE_FILTER)
     await other.runs.restore(identity)
     await mlflow.logger.log_batch(run_id, [Metric("m", 1.0, 2)])
-    assert len(await mlflow.metadata.find("synod.run", mapping.ACTIVE_FILTER)) == 1
+    assert len(await mlflow.metadata.find("synod.run", ACTIVE_FILTER)) == 1
 
 
 async def test_deleting_an_experiment_deletes_its_runs(mlflow):

@@ -8,9 +8,10 @@ import pytest
 
 from replica.client import MaybeCommitted, SynodError, Unavailable
 from replica.metadata import AsyncMetadata, NotFound
+from replica.metadata.lifecycle.records import Header
 from replica.metadata.mlflow import MlflowStore
 from replica.metadata.mlflow.entities import Metric
-from replica.metadata.tracking.records import Header, Points
+from replica.metadata.tracking.records import Points
 from replica.metadata.tracking.spool import LogWriter
 from replica.metadata.tracking.uploader import Uploader
 from tests.unit.metadata.flaky import Flaky

@@ -14,8 +14,9 @@ import synod
 from replica.cli.md.tracking import sync
 from replica.metadata import InvalidValue, NotFound, RunLost, WrongState
 from replica.metadata.check import check
+from replica.metadata.lifecycle import attempts
 from replica.metadata.model import now_ms
-from replica.metadata.tracking import attempts, fluent, owner, ranks, worker
+from replica.metadata.tracking import fluent, owner, ranks, worker
 from replica.metadata.tracking.launch import detect_launch
 from replica.metadata.tracking.recovery import spooled_runs, upload_run
 from replica.metadata.tracking.spool import Liveness, Log

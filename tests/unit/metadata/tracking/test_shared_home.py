@@ -23,8 +23,9 @@ from replica.cli import main
 from replica.client.port import PortOptions, open_port
 from replica.client.session.connection import Connection
 from replica.file_locks import best_effort_lock
+from replica.metadata.lifecycle.records import Begin, End, Header
 from replica.metadata.tracking import local
-from replica.metadata.tracking.records import Begin, End, Header, Points
+from replica.metadata.tracking.records import Points
 from replica.metadata.tracking.recovery import spooled_runs, upload_run
 from replica.metadata.tracking.spool import LogWriter
 from replica.node.process.preflight import warn_of_shared_file_system

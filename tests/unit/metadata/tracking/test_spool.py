@@ -13,9 +13,10 @@ import pytest
 from replica.client import SynodError, connect_async
 from replica.metadata import AsyncMetadata
 from replica.metadata.check import check
+from replica.metadata.lifecycle.records import FORMATS, Begin, End, Header, OutputSpec
 from replica.metadata.tracking import spool
 from replica.metadata.tracking.points import split
-from replica.metadata.tracking.records import FORMATS, Begin, Cursor, End, Header, OutputSpec, Params, Points, Tags
+from replica.metadata.tracking.records import Cursor, Params, Points, Tags
 from replica.metadata.tracking.recovery import spooled_runs, upload_run
 from replica.metadata.tracking.spool import Log, LogWriter
 from tests.unit.metadata.flaky import Flaky

@@ -19,13 +19,13 @@ from msgspec.structs import replace
 
 from replica.metadata.backend import Backend
 from replica.metadata.errors import AlreadyExists, RunLost
+from replica.metadata.lifecycle.creation import create_run
+from replica.metadata.lifecycle.records import Header, Launch
+from replica.metadata.lifecycle.resume import NO_FENCE, next_step, require_fence, resume_run
 from replica.metadata.model import AnyObject, now_ms
 from replica.metadata.objects import staging
 from replica.metadata.storage.codec import encode
 from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.tracking.lifecycle import create_run
-from replica.metadata.tracking.records import Header, Launch
-from replica.metadata.tracking.resume import NO_FENCE, next_step, require_fence, resume_run
 
 KEY_TAG: Final = "synod.key"
 

@@ -9,6 +9,7 @@ import msgspec
 
 from replica.metadata.backend import Backend
 from replica.metadata.errors import AlreadyExists, UnitTooLarge
+from replica.metadata.lifecycle.records import OutputSpec
 from replica.metadata.model import Artifact, TypeDef
 from replica.metadata.objects import staging
 from replica.metadata.objects.writer import new_object
@@ -16,7 +17,6 @@ from replica.metadata.properties import validate_json
 from replica.metadata.storage.codec import encode, encode_object, index_entries
 from replica.metadata.storage.keys import EdgeCode
 from replica.metadata.storage.transaction import OPERATIONS_MAX, TransactionBuilder
-from replica.metadata.tracking.records import OutputSpec
 
 OUTPUTS_MAX: Final = 200
 
