@@ -11,9 +11,9 @@ from typing import Any, Final
 import msgspec
 
 from replica.metadata import FilterError
-from replica.metadata.mlflow.mapping import SPELLING, end_time_of
+from replica.metadata.mlflow.mapping import end_time_of
 from replica.metadata.mlflow.models.mapping import DESCRIPTION_TAG, DETAILS
-from replica.metadata.model import RUN_TYPE, RUNNING, AnyObject, Execution, TypeDef, now_ms
+from replica.metadata.model import RUN_TYPE, RUNNING, SPELLING_TAG_PREFIX, AnyObject, Execution, TypeDef, now_ms
 from replica.metadata.objects.tags import NOTE
 from replica.metadata.query.filters import NAMESPACES, Field
 from replica.metadata.query.plan import NO_RELATED_DATA, RelatedData, field_getter, parse_order
@@ -40,7 +40,12 @@ SYSTEM_TAGS: Final = "mlflow."
 
 NOTE_TAGS: Final = (NOTE, "mlflow.note.content", DESCRIPTION_TAG)
 
-INTERNAL_FIELDS: Final = (f"custom.{MANIFEST}", f"properties.{MANIFEST}", "custom.mlflow.", f"tags.{SPELLING}")
+INTERNAL_FIELDS: Final = (
+    f"custom.{MANIFEST}",
+    f"properties.{MANIFEST}",
+    "custom.mlflow.",
+    f"tags.{SPELLING_TAG_PREFIX}",
+)
 
 UNLISTED_FIELDS: Final = (f"metrics.{SYSTEM_METRICS}", f"tags.{SYSTEM_TAGS}")
 """Prefixes of columns that are offered, but hidden by default."""

@@ -31,9 +31,10 @@ from replica.client import connect_async
 from replica.metadata import AsyncMetadata
 from replica.metadata.mlflow import MlflowStore
 from replica.metadata.mlflow.entities import ACTIVE, RunInfo
-from replica.metadata.mlflow.mapping import RUN_NAME_TAG, default_artifact_uri, parse_param, run_fields
+from replica.metadata.mlflow.mapping import RUN_NAME_TAG, default_artifact_uri, run_fields
 from replica.metadata.model import RUN_TYPE, SERIAL_BITS, Execution, Point
 from replica.metadata.objects.params import write_params
+from replica.metadata.objects.spellings import parse_param
 from replica.metadata.storage.transaction import TransactionBuilder
 
 START_MS: Final = 1_700_000_000_000

@@ -23,6 +23,7 @@ from replica.metadata.mlflow.points import latest_points
 from replica.metadata.mlflow.run_cache import Row, RunCache
 from replica.metadata.model import LOGGED_MODEL_TYPE, Artifact, Execution
 from replica.metadata.objects.params import decode_param
+from replica.metadata.objects.spellings import format_param
 from replica.metadata.objects.tags import decode_tag
 from replica.metadata.storage.keys import INDEXED_BYTES_MAX, EdgeCode, decode_number, trailing_id, type_number
 
@@ -148,7 +149,7 @@ class ColumnLoader:
         )
         spellings.update(zip(missing, map(decode_tag, tags), strict=True))
         return [
-            None if item is None else mapping.format_param(decode_param(item.value)[1], spellings[each])
+            None if item is None else format_param(decode_param(item.value)[1], spellings[each])
             for each, item in zip(ids, items, strict=True)
         ]
 

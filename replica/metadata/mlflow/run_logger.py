@@ -40,6 +40,7 @@ from replica.metadata.mlflow.validation import (
 )
 from replica.metadata.model import DATASET_REFERENCE_TYPE, Artifact, EdgeKind, Execution, Point
 from replica.metadata.objects.params import decode_param, write_params
+from replica.metadata.objects.spellings import format_param, parse_param, spelling_of
 from replica.metadata.objects.tags import TAG_BYTES_MAX, decode_tag
 from replica.metadata.objects.writer import new_object
 from replica.metadata.storage.keys import LAYOUT_3
@@ -71,7 +72,7 @@ class _Batch(msgspec.Struct, frozen=True):
         """Return True if one transaction can hold the batch, whatever is stored."""
         operations = (
             RUN_OPERATIONS
-            + sum(6 if mapping.spelling_of(text) else 2 for text in self.params.values())
+            + sum(6 if spelling_of(text) else 2 for text in self.params.values())
             + count_operations(self.points, layout)
             + sum(2 + count_operations(to_series(metrics, "", ""), layout) for metrics in self.model_metrics.values())
             + 4 * len(self.tags)
@@ -164,8 +165,8 @@ class RunLogger:
 
     async def _write_params(self, params: Mapping[str, str], txn: TransactionBuilder, run: Execution) -> None:
         if new := await self._new_params(txn, run.id, params):
-            write_params(self._db, txn, run.id, {name: mapping.parse_param(new[name]) for name in new})
-            spellings = {SPELLING + name: text for name, text in new.items() if mapping.spelling_of(text)}
+            write_params(self._db, txn, run.id, {name: parse_param(new[name]) for name in new})
+            spellings = {SPELLING + name: text for name, text in new.items() if spelling_of(text)}
             await write_tags(self._backend, txn, run.id, spellings)
 
     async def _write_tags(self, tags: Mapping[str, str], txn: TransactionBuilder, run: Execution) -> None:
@@ -237,7 +238,7 @@ class RunLogger:
                 new[name] = text
                 continue
             spelling = decode_tag(await txn.get(self._keys.tag(identity, SPELLING + name)))
-            if (old := mapping.format_param(decode_param(item.value)[1], spelling)) != text:
+            if (old := format_param(decode_param(item.value)[1], spelling)) != text:
                 raise invalid(
                     f"Changing param values is not allowed. Param with key={name!r} was already logged with "
                     f"value={old[:200]!r}, and the new value is {text[:200]!r}."

@@ -36,6 +36,7 @@ from replica.metadata.model import (
     Execution,
 )
 from replica.metadata.objects.params import decode_param
+from replica.metadata.objects.spellings import format_param
 from replica.metadata.objects.tags import decode_tag_pair
 from replica.metadata.storage.keys import EdgeCode, trailing_id, type_number
 
@@ -150,7 +151,7 @@ def _assemble(
             for name, point in latest_points(summaries).items()
         ],
         [
-            Pair(name, mapping.format_param(value, tags.get(SPELLING + name)))
+            Pair(name, format_param(value, tags.get(SPELLING + name)))
             for name, value in [decode_param(item.value) for item in params]
         ],
         [Pair(name, value) for name, value in tags.items() if not name.startswith(SPELLING)],

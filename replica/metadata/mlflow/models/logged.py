@@ -36,6 +36,7 @@ from replica.metadata.model import (
     now_ms,
 )
 from replica.metadata.objects.params import PARAMS_MAX, VALUE_BYTES_MAX, decode_param, read_params, write_params
+from replica.metadata.objects.spellings import parse_param, spelling_of
 from replica.metadata.objects.writer import new_object, updated_object
 from replica.metadata.properties import validate_name
 from replica.metadata.storage.keys import EdgeCode, trailing_id

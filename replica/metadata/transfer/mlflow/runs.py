@@ -16,6 +16,7 @@ from replica.metadata.mlflow.entities import ACTIVE, DELETED, RunInfo, to_pairs
 from replica.metadata.mlflow.mapping import ARTIFACT_URI, PARENT_TAG, RUN_NAME_TAG, SPELLING
 from replica.metadata.model import DELETED_PROPERTY, RUN_TYPE, RUNNING, Context, EdgeKind, Execution, Point, is_deleted
 from replica.metadata.objects.params import batches, write_params
+from replica.metadata.objects.spellings import parse_param, spelling_of
 from replica.metadata.objects.tags import decode_tag
 from replica.metadata.objects.types import RUN_PROPERTIES
 from replica.metadata.properties import merge_properties
@@ -79,11 +80,7 @@ class RunImporter:
         params = job.storable("params", source.pairs("params", run_uuid=given))
         if PARENT_TAG in tags:
             tags[PARENT_TAG] = source.reference_to_run(tags[PARENT_TAG]) or ""
-        tags |= {
-            SPELLING + key: text
-            for key, text in params.items()
-            if mapping.spelling_of(text) and is_name(SPELLING + key)
-        }
+        tags |= {SPELLING + key: text for key, text in params.items() if spelling_of(text) and is_name(SPELLING + key)}
         run_id, experiment_id = run_id_here(given), mapping.experiment_id_of(experiment)
         self._new_ids += run_id != given
         location = str(row["artifact_uri"] or "")
@@ -239,7 +236,7 @@ class RunImporter:
 
     async def _add_params(self, identity: int, params: dict[str, str], *, fresh: bool) -> None:
         ours = {} if fresh or not params else await self._job.metadata.params(identity)
-        missing = {key: mapping.parse_param(text) for key, text in params.items() if key not in ours}
+        missing = {key: parse_param(text) for key, text in params.items() if key not in ours}
         for batch in batches(missing):
 
             async def build(txn: TransactionBuilder, batch: dict[str, Any] = batch) -> None:
