@@ -15,7 +15,7 @@ from replica.metadata.errors import NotFound, WrongState
 from replica.metadata.mlflow.entities import Metric, Pair, json_number
 from replica.metadata.mlflow.errors import MlflowError, invalid, not_found
 from replica.metadata.mlflow.experiments import ExperimentStore, require_active
-from replica.metadata.mlflow.mapping import MODEL_PREFIX, artifact_uri_in, experiment_id_of, parse_param, spelling_of
+from replica.metadata.mlflow.mapping import MODEL_PREFIX, artifact_uri_in, experiment_id_of
 from replica.metadata.mlflow.models import mapping
 from replica.metadata.mlflow.models.entities import LoggedModel, LoggedModelData, LoggedModelInfo, ModelStatus
 from replica.metadata.mlflow.models.locations import Locations
