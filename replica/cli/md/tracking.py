@@ -75,15 +75,13 @@ def sync(
 def _upload(runs: Sequence[SpooledRun], prefix: str, connection: dict[str, Any], *, independent: bool) -> None:
     from replica.client import AsyncStore, SynodError
     from replica.metadata import AsyncMetadata
-    from replica.metadata.tracking.independent import upload_independent
     from replica.metadata.tracking.recovery import upload_run
-
-    upload = upload_independent if independent else upload_run
 
     async def upload_all(store: AsyncStore) -> None:
         for run in runs:
             assert run.header is not None
-            await upload(AsyncMetadata(store, prefix=prefix, actor=run.header.actor).backend, run)
+            backend = AsyncMetadata(store, prefix=prefix, actor=run.header.actor).backend
+            await upload_run(backend, run, independent=independent)
 
     problem = "a store in memory ends with its process; name another with --endpoints"
     try:

@@ -6,16 +6,12 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
-from replica.client.errors import Indefinite, SynodError, Unavailable
+from replica.client.errors import Indefinite, Unavailable
 from replica.metadata.backend import Backend
 from replica.metadata.lifecycle.attempts import find_run
 from replica.metadata.lifecycle.records import Header
-from replica.metadata.model import AnyObject
-from replica.metadata.tracking.files import UploadFailed
 from replica.metadata.tracking.recovery import SpooledRun, spooled_runs, upload_run
 from replica.metadata.tracking.settings import logger
-from replica.metadata.tracking.spool import logs_in
-from replica.metadata.tracking.uploader import Uploader
 
 
 async def recover_attempts(
@@ -24,49 +20,53 @@ async def recover_attempts(
     storage_options: Mapping[str, Any] | None,
     progress: Callable[[], None] = lambda: None,
 ) -> None:
-    """Upload the spools of the attempts before ``own``. Raises `Unavailable` or `Indefinite`; other problems warn."""
-    assert own.attempt is not None
-    others: list[SpooledRun] = []
-    with suppress(OSError):
-        others = [spooled for spooled in spooled_runs() if spooled.header and spooled.header.key != own.key]
-    if not others:
+    """Upload the spools of the processes before ``own``. Raises `Unavailable` or `Indefinite`; other problems warn."""
+    earlier = [(spooled, header) for spooled, header in _spools(own) if _may_precede(spooled, header, own)]
+    if not earlier:
         return
-    run, _ = await find_run(backend, own.attempt.run)
-    for spooled in others:
+    run, _ = await find_run(backend, own.ref)
+    for spooled, header in earlier:
         progress()
-        if _is_earlier_attempt(spooled, own, run):
-            await _upload(backend, spooled, storage_options, progress)
-            for problem in spooled.problems:
-                logger.warning("%s: %s", spooled.directory, problem)
+        if header.id and (run is None or (header.id, header.created_ms) != (run.id, run.create_time_ms)):
+            continue
+        if spooled.status in {"running", "unknown"}:
+            # A straggler, or a process that died on another host: normal for a requeued job. Its logs stay.
+            spooled.status, spooled.superseded, spooled.problems = "unknown", True, []
+        await upload_run(backend, spooled, storage_options=storage_options, on_transfer=progress)
+        for problem in spooled.problems:
+            logger.warning("%s: %s", spooled.directory, problem)
 
 
-def _is_earlier_attempt(spooled: SpooledRun, own: Header, run: AnyObject | None) -> bool:
-    header = spooled.header
-    if header is None or own.attempt is None or header.prefix != own.prefix:
+def _may_precede(spooled: SpooledRun, header: Header, own: Header) -> bool:
+    if header.key == own.key:
         return False
     if header.id:
-        return run is not None and (header.id, header.created_ms) == (run.id, run.create_time_ms)
+        return isinstance(own.ref, str) or header.id == own.ref
     attempt = header.attempt
-    if attempt is None or (header.url, attempt.run) != (own.url, own.attempt.run):
+    if attempt is None or own.attempt is None or (header.url, header.ref) != (own.url, own.ref):
         return False
     waits_for_own = attempt.launch.name == own.attempt.launch.name and spooled.status in {"running", "unknown"}
     return not (attempt.launch.rank and waits_for_own) and attempt.time_ms < own.attempt.time_ms
 
 
-async def _upload(
-    backend: Backend, spooled: SpooledRun, storage_options: Mapping[str, Any] | None, progress: Callable[[], None]
-) -> None:
-    assert spooled.header is not None
-    if spooled.status not in {"running", "unknown"}:
-        await upload_run(backend, spooled, storage_options=storage_options, on_transfer=progress)
-        return
-    # Its process is a straggler, or died on another host, which looks the same. So the logs stay.
-    spooled.problems.clear()  # that is normal for a requeued job, and no reason for a warning per rank
-    uploader = Uploader(backend, spooled.header, storage_options=storage_options, replay=True, on_transfer=progress)
-    try:
-        for log in logs_in(spooled.directory):
-            await uploader.upload(log)
-    except (Unavailable, Indefinite):
-        raise
-    except (SynodError, UploadFailed, OSError) as error:
-        spooled.problems.append(getattr(error, "reason", str(error)))
+async def upload_own_attempts(backend: Backend, own: Header, storage_options: Mapping[str, Any] | None) -> int:
+    """Upload the spools of an independent task, oldest first. Returns the run's id, or 0 if its own spool stays."""
+    identity = 0
+    with suppress(Unavailable, Indefinite, OSError):  # the worker has warned that its spool stays
+        for spooled, header in _spools(own):
+            if (header.url, header.ref) == (own.url, own.ref):
+                if header.attempt is None or not header.attempt.launch.rank:
+                    return 0
+                await upload_run(backend, spooled, storage_options=storage_options, independent=True)
+                if header.key == own.key and spooled.status == "uploaded":
+                    identity = spooled.id
+    if identity:
+        logger.warning("no rank 0 used this key, so the spool became run %s. Pass rank=0 to log it live", identity)
+    return identity
+
+
+def _spools(own: Header) -> list[tuple[SpooledRun, Header]]:
+    """Return this user's spools with the prefix of ``own``, in upload order."""
+    with suppress(OSError):
+        return [(each, each.header) for each in spooled_runs() if each.header and each.header.prefix == own.prefix]
+    return []

@@ -6,11 +6,9 @@ started on its behalf, and its spool joins that attempt like any rank's.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
-from replica.client.errors import Indefinite, SynodError, Unavailable
 from replica.metadata.backend import Backend
 from replica.metadata.errors import RunLost
 from replica.metadata.lifecycle.attempts import AttemptStarter, find_run, read_attempts
@@ -19,43 +17,9 @@ from replica.metadata.lifecycle.records import Header
 from replica.metadata.lifecycle.states import end_run, require_owned_run
 from replica.metadata.objects.params import batches, write_params
 from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.tracking.recovery import SpooledRun, spooled_runs, upload_run
-from replica.metadata.tracking.settings import logger
 
 
-async def upload_independent(
-    backend: Backend, spooled: SpooledRun, *, storage_options: Mapping[str, Any] | None = None
-) -> None:
-    """Like `upload_run`, but a rank that has not joined its run owns it, unless a rank 0 has ever done so."""
-    if spooled.status == "waiting" and spooled.header is not None:
-        try:
-            await _replay_attempt(backend, spooled.header)
-        except (Unavailable, Indefinite):
-            raise
-        except SynodError as error:
-            spooled.status = "failed"
-            spooled.problems.append(error.reason)
-    await upload_run(backend, spooled, storage_options=storage_options)
-
-
-async def upload_own_attempts(backend: Backend, own: Header, storage_options: Mapping[str, Any] | None) -> int:
-    """Upload the spools of a task that has just ended, oldest first. Returns the run's id, or 0 if its spool stays."""
-    identity = 0
-    with suppress(Unavailable, Indefinite, OSError):  # the worker has warned that its spool stays
-        for spooled in spooled_runs():
-            header = spooled.header
-            if header is not None and (header.url, header.prefix, header.ref) == (own.url, own.prefix, own.ref):
-                if header.attempt is None or not header.attempt.launch.rank:
-                    return 0
-                await upload_independent(backend, spooled, storage_options=storage_options)
-                if header.key == own.key and spooled.status == "uploaded":
-                    identity = spooled.id
-    if identity:
-        logger.warning("no rank 0 used this key, so the spool became run %s. Pass rank=0 to log it live", identity)
-    return identity
-
-
-async def _replay_attempt(backend: Backend, header: Header) -> None:
+async def replay_attempt(backend: Backend, header: Header) -> None:
     """Do what rank 0 would have done: start the attempt, and write its parameters and its result. Idempotent."""
     attempt = header.attempt
     if header.id or header.begin is None or attempt is None or not attempt.launch.rank:

@@ -17,9 +17,10 @@ from replica.metadata.lifecycle.records import End, Header
 from replica.metadata.lifecycle.states import end_run
 from replica.metadata.model import FAILED, LEASE_ENDED, Execution
 from replica.metadata.tracking.files import UploadFailed
+from replica.metadata.tracking.independent import replay_attempt
 from replica.metadata.tracking.log_liveness import recorded_writer
 from replica.metadata.tracking.records import Cursor
-from replica.metadata.tracking.settings import logger, spool_root
+from replica.metadata.tracking.settings import spool_root
 from replica.metadata.tracking.spool import HEADER_FILE, Log, logs_in
 from replica.metadata.tracking.uploader import Uploader
 from replica.ownership.process import Liveness
@@ -148,8 +149,11 @@ async def upload_run(
     *,
     storage_options: Mapping[str, Any] | None = None,
     on_transfer: Callable[[], None] = lambda: None,
+    independent: bool = False,
 ) -> None:
     """Upload a waiting run and delete what is committed. Problems are recorded in ``run``, and its logs stay.
+
+    With ``independent``, a rank that has not joined its run owns it, unless a rank 0 has ever done so.
 
     Raises:
         Unavailable, Indefinite: the store does not answer.
@@ -167,6 +171,8 @@ async def upload_run(
     on_success: Literal["unknown", "uploaded"] = "unknown" if run.status == "unknown" else "uploaded"
     run.status = "failed"
     try:
+        if independent and on_success == "uploaded":
+            await replay_attempt(backend, run.header)
         complete = [await _upload_log(uploader, log, run) for log in logs_in(run.directory)]
         found = await backend.reader.get(uploader.header.id)
         run.state = found.state if isinstance(found, Execution) else ""
@@ -197,16 +203,3 @@ async def _upload_log(uploader: Uploader, log: Log, run: SpooledRun) -> bool:
     if finished and not log.damage:
         log.remove()
     return not log.damage
-
-
-async def recover_before_resume(backend: Backend, identity: int) -> None:
-    """Upload what an earlier process of a run has left on this host; resuming would fence it out."""
-    with suppress(OSError):
-        for run in spooled_runs():
-            header = run.header
-            if header is not None and (header.id, header.prefix) == (identity, backend.keys.prefix.decode()):
-                found = await backend.reader.get(identity)
-                if found.create_time_ms == header.created_ms:
-                    await upload_run(backend, run)
-                    for problem in run.problems:
-                        logger.warning("%s: %s", run.directory, problem)

@@ -36,14 +36,12 @@ from replica.metadata.properties import (
 from replica.metadata.storage.keys import EdgeCode
 from replica.metadata.tracking.file_queue import FileQueue
 from replica.metadata.tracking.files import validate_artifact_name
-from replica.metadata.tracking.handover import recover_attempts
+from replica.metadata.tracking.handover import recover_attempts, upload_own_attempts
 from replica.metadata.tracking.heartbeat import Heartbeat
-from replica.metadata.tracking.independent import upload_own_attempts
 from replica.metadata.tracking.owner import ANSWER_TIMEOUT_S, TERMINATED, Owner
 from replica.metadata.tracking.ranks import is_worker, wait_to_join
 from replica.metadata.tracking.recorder import Recorder, RunConfig, validate_params
 from replica.metadata.tracking.records import Input
-from replica.metadata.tracking.recovery import recover_before_resume
 from replica.metadata.tracking.registry import model_aliases
 from replica.metadata.tracking.settings import logger
 from replica.metadata.tracking.signals import SIGTERM, raised_by_handler
@@ -181,7 +179,7 @@ class Run:
         elif self._attempt is not None:
             header = await self._start_attempt(header)
         else:
-            created, fence = await self._create()
+            created, fence = await self._create(header)
             earlier_s = created.properties.get("duration_s", 0.0)
             header = msgspec.structs.replace(
                 header, id=created.id, created_ms=created.create_time_ms, turn=fence, store=backend.files.identity.id
@@ -240,14 +238,15 @@ class Run:
             first_step = attempt.step if attempt.first_step is None else attempt.first_step
             self._next_step, self._relative_steps = first_step or 0, first_step is None
 
-    async def _create(self) -> tuple[Execution, int]:
+    async def _create(self, header: Header) -> tuple[Execution, int]:
         backend, fence = self._backend, NO_FENCE
         try:
             if self._resumed is None:
                 lease = await prepare_run(backend, self._heartbeat.grant)
                 self._execution = await create_run(backend, self._begin, lease)
             else:
-                await recover_before_resume(backend, self._resumed)
+                resumed = msgspec.structs.replace(header, id=self._resumed)
+                await recover_attempts(backend, resumed, self._config.storage_options)
                 lease = await prepare_run(backend, self._heartbeat.grant)
                 self._execution, fence, contexts = await resume_run(
                     backend, self._resumed, lease, self._step, reopen=self._reopen
