@@ -15,29 +15,30 @@ from replica.metadata.arguments import as_text, path_to_text, run_id_of
 from replica.metadata.backend import Backend
 from replica.metadata.errors import InvalidValue, NotFound, RunLost
 from replica.metadata.lifecycle.attempts import KEY_TAG, external_id_for
-from replica.metadata.lifecycle.records import Attempt
+from replica.metadata.lifecycle.records import Attempt, Begin
 from replica.metadata.metrics.points import validate_step
 from replica.metadata.model import RUN_TYPE, Artifact, Ref, now_ms
 from replica.metadata.objects.tags import validate_tags
 from replica.metadata.properties import validate_name
 from replica.metadata.storage.database import PREFIX
 from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.store import AsyncMetadata
 from replica.metadata.sync import Metadata
 from replica.metadata.tracking.connections import CONNECTIONS
 from replica.metadata.tracking.files import fetch_files
 from replica.metadata.tracking.launch import detect_launch, validate_label
-from replica.metadata.tracking.manager import TTL_S, run_config
+from replica.metadata.tracking.manager import TTL_S
 from replica.metadata.tracking.provenance import provenance
 from replica.metadata.tracking.ranks import RANK_TAG
 from replica.metadata.tracking.recorder import validate_params
 from replica.metadata.tracking.registry import model_aliases
-from replica.metadata.tracking.run import Run
+from replica.metadata.tracking.run import Run, run_config
 from replica.metadata.tracking.settings import LOCAL_URL, local_store, logger
 from replica.metadata.tracking.shutdown import survive_exit
+from replica.metadata.tracking.starter import RunSpec
 from replica.metadata.tracking.sync_run import SyncRun
 from replica.metadata.tracking.system_metrics import SystemMonitor
 from replica.metadata.tracking.uncaught import LAST_STATEMENT
+from replica.metadata.tracking.worker import Participant
 from replica.passwords import environment_token
 
 if TYPE_CHECKING:
@@ -140,52 +141,45 @@ def start_run(
     location = "" if artifacts is None else as_text("the location of artifacts", path_to_text(artifacts))
     if location and "://" not in location:
         location = os.path.abspath(os.path.expanduser(location))
-    arguments: dict[str, Any] = {
-        "name": None if name is None else validate_name("a name", name),
-        "contexts": [validate_name("the name of an experiment", experiment)],
-        "parent": parent.ref if isinstance(parent, SyncRun) else None if parent is None else run_id_of(parent),
-        "step": None if step is None else validate_step(step),
-        "tags": validate_tags(tags),
-        "params": validate_params(params, mask_secrets=mask_secrets),
-        "properties": provenance(),
-        "machine": SystemMonitor() if machine else None,
-    }
+    step, run_tags = None if step is None else validate_step(step), validate_tags(tags)
     launch = detect_launch(os.environ, rank, attempt)
+    validate_name("the name of an experiment", experiment)
     continued: int | str | None = None if resume is None else run_id_of(resume)
     if key is not None:
-        key = arguments["tags"][KEY_TAG] = validate_label("the key of a run", key)
+        key = run_tags[KEY_TAG] = validate_label("the key of a run", key)
         continued = external_id_for(experiment, key)
+    own_attempt = None
     if continued is not None:
-        arguments["attempt"] = Attempt(
-            run=continued, launch=launch, time_ms=now_ms(), step=arguments["step"], reopen=bool(reopen)
-        )
+        own_attempt = Attempt(run=continued, launch=launch, time_ms=now_ms(), step=step, reopen=bool(reopen))
     elif launch.rank or launch.distributed:
-        arguments["tags"][RANK_TAG] = str(launch.rank)
-
-    def make(metadata: AsyncMetadata) -> Run:
-        return Run(
-            metadata.backend,
-            type=RUN_TYPE,
-            ttl_s=ttl_s,
-            reclaim=reclaim,
-            config=run_config(
-                metadata.backend,
-                exit_timeout_s,
-                offline=offline,
-                location=location,
-                options=storage_options,
-                mask_secrets=mask_secrets,
-            ),
-            deferrable=resume is None,
-            **arguments,
-        )
-
-    run = CONNECTIONS.acquire(_url(endpoints), _own_options(), lambda store: _start_on(store, prefix, make))
-    run._started.worker()  # a rank that has not joined yet keeps trying, even if it logs nothing
+        run_tags[RANK_TAG] = str(launch.rank)
+    begin = Begin(
+        type=RUN_TYPE,
+        name=None if name is None else validate_name("a name", name),
+        contexts=[experiment],
+        parent=parent.ref if isinstance(parent, SyncRun) else None if parent is None else run_id_of(parent),
+        tags=run_tags,
+        properties=provenance(),
+    )
+    options = _own_options()
+    settings = {"offline": offline, "location": location, "storage_options": storage_options}
+    spec = RunSpec(
+        begin=begin,
+        config=run_config(options, exit_timeout_s, mask_secrets=mask_secrets, **settings),
+        ttl_s=ttl_s,
+        reclaim=reclaim,
+        params=validate_params(params, mask_secrets=mask_secrets),
+        machine=SystemMonitor() if machine else None,
+        deferrable=resume is None,
+        attempt=own_attempt,
+    )
+    run = CONNECTIONS.acquire(_url(endpoints), options, lambda store: _start_on(store, prefix, spec))
+    if isinstance(role := run._started._role, Participant):
+        role.worker()  # a rank that has not joined yet keeps trying, even if it logs nothing
     return run
 
 
-def _start_on(store: Store, prefix: str, make: Callable[[AsyncMetadata], Run]) -> SyncRun:
+def _start_on(store: Store, prefix: str, spec: RunSpec) -> SyncRun:
     """Start a run that releases its connection when it ends."""
 
     def finish_at_exit() -> None:
@@ -202,7 +196,7 @@ def _start_on(store: Store, prefix: str, make: Callable[[AsyncMetadata], Run]) -
             CONNECTIONS.release(store)
 
     store.call(survive_exit)
-    run = SyncRun(Metadata(store, prefix=prefix), make, on_end=release)
+    run = SyncRun(Metadata(store, prefix=prefix), lambda metadata: Run(metadata.backend, spec), on_end=release)
     run._start()
     LAST_STATEMENT.track()
     atexit.register(finish_at_exit)
@@ -252,7 +246,7 @@ def download(
     """
     if isinstance(ref, SyncRun):
         if endpoints is None:
-            header = ref._started._current_handle().header
+            header = ref._started._role.header
             endpoints, prefix = header.url, header.prefix
         ref = ref.id or ref.execution  # the latter explains that the run is not in the store yet
     artifact = _with_connection(endpoints, lambda store: find_artifact(Metadata(store, prefix=prefix), ref, name))

@@ -12,7 +12,7 @@ from typing import Any
 from replica.metadata.backend import Backend
 from replica.metadata.errors import RunLost
 from replica.metadata.lifecycle.attempts import AttemptStarter, find_run, read_attempts
-from replica.metadata.lifecycle.creation import built_in_types, prepare_run
+from replica.metadata.lifecycle.creation import prepare_run
 from replica.metadata.lifecycle.records import Header
 from replica.metadata.lifecycle.states import end_run, require_owned_run
 from replica.metadata.objects.params import batches, write_params
@@ -29,10 +29,7 @@ async def replay_attempt(backend: Backend, header: Header) -> None:
         is_peer = stored.launch.name == attempt.launch.name and stored.launch.rank != attempt.launch.rank
         if is_peer or not stored.launch.rank:
             return
-    lease = await prepare_run(backend, None)
-    for name in built_in_types(header.begin):
-        await backend.types.define_built_in(name)
-    started = await AttemptStarter(backend, header, lease).start()
+    started = await AttemptStarter(backend, header, await prepare_run(backend, None)).start()
     with suppress(RunLost):  # a later attempt has resumed the run
         for batch in batches(attempt.params):
 

@@ -6,7 +6,6 @@ and readers see the execution as failed from that revision on. `RunManager.reap`
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any, Final
@@ -15,6 +14,7 @@ from replica.client.errors import PermissionDenied, StorageFull
 from replica.metadata.arguments import as_dict, as_text, as_tuple, id_of, run_id_of, storable_text
 from replica.metadata.backend import Backend
 from replica.metadata.errors import InvalidValue, WrongState
+from replica.metadata.lifecycle.records import Begin
 from replica.metadata.lifecycle.states import end_run
 from replica.metadata.metrics.points import validate_step
 from replica.metadata.model import CANCELED, FAILED, FILE_TYPE, LEASE_ENDED, Artifact, Context, Execution, Ref
@@ -25,37 +25,14 @@ from replica.metadata.objects.tags import validate_tags
 from replica.metadata.properties import validate_custom, validate_name
 from replica.metadata.storage.keys import EdgeCode, trailing_id
 from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.tracking import run as live
-from replica.metadata.tracking.recorder import RunConfig, validate_params
-from replica.metadata.tracking.run import Run
+from replica.metadata.tracking.recorder import validate_params
+from replica.metadata.tracking.run import Run, run_config
+from replica.metadata.tracking.starter import RunSpec
 from replica.metadata.tracking.system_metrics import SystemMonitor
 from replica.metadata.tracking.uploader import ERROR_CHARACTERS_MAX
 
 TTL_S: Final = 10.0
 """The default time to live of a run's lease."""
-
-
-def run_config(
-    backend: Backend,
-    exit_timeout_s: float | None,
-    *,
-    offline: bool = False,
-    location: str = "",
-    options: Mapping[str, Any] | None = None,
-    mask_secrets: bool = True,
-) -> RunConfig:
-    """Validate the settings of a run. Raises `InvalidValue`."""
-    timeout_s: object = live.EXIT_TIMEOUT_S if exit_timeout_s is None else exit_timeout_s
-    if not isinstance(timeout_s, int | float) or not 0 < timeout_s < math.inf:
-        raise InvalidValue(f"exit_timeout_s must be a positive number of seconds, not {timeout_s!r}")
-    return RunConfig(
-        options=backend.db.store.options,
-        exit_timeout_s=timeout_s,
-        offline=offline,
-        location=location,
-        storage_options=options,
-        mask_secrets=mask_secrets,
-    )
 
 
 def _context_ref(context: Ref | str) -> int | str:
@@ -124,22 +101,25 @@ class RunManager:
                 raise InvalidValue(f"input {identity} has two roles, {roles[identity]!r} and {role!r}")
         one = isinstance(context, str | Artifact | Execution | Context) or hasattr(context, "__index__")
         contexts: list[Any] = [context] if one else [*as_tuple(context, "contexts")]  # type: ignore[arg-type]
-        return Run(
-            self._backend,
+        begin = Begin(
             type=type,
             inputs=[(role, identity) for identity, role in roles.items()],
             contexts=list(dict.fromkeys(map(_context_ref, contexts))),
             name=None if name is None else validate_name("a name", name),
-            properties=as_dict(properties, "properties"),
+            properties=dict(as_dict(properties, "properties")),
             custom=validate_custom(custom),
             parent=None if parent is None else run_id_of(parent),
             tags=validate_tags(tags),
+        )
+        spec = RunSpec(
+            begin=begin,
             machine=SystemMonitor() if machine else None,
             ttl_s=ttl_s,
             params=validate_params(params, mask_secrets=mask_secrets),
             reclaim=reclaim,
-            config=run_config(self._backend, exit_timeout_s, mask_secrets=mask_secrets),
+            config=run_config(self._db.store.options, exit_timeout_s, mask_secrets=mask_secrets),
         )
+        return Run(self._backend, spec)
 
     def resume(
         self,
@@ -158,17 +138,17 @@ class RunManager:
         is uploaded first. With ``step``, the points from that step on are removed; without, default steps
         continue after the last one. Entering the block raises `WrongState` if the run is complete, unless ``reopen``.
         """
-        return Run(
-            self._backend,
-            type="",
+        spec = RunSpec(
+            begin=Begin(type=""),
             resumed=run_id_of(ref),
             reopen=reopen,
             step=None if step is None else validate_step(step),
             machine=SystemMonitor() if machine else None,
             ttl_s=ttl_s,
             reclaim=reclaim,
-            config=run_config(self._backend, exit_timeout_s),
+            config=run_config(self._db.store.options, exit_timeout_s),
         )
+        return Run(self._backend, spec)
 
     async def child_runs(self, ref: Ref, *, at: int | None = None) -> list[Execution]:
         """Return the child runs of an execution, in id order."""

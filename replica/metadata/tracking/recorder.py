@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import glob
+import os
 import time
 import uuid
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any, Final
@@ -13,20 +14,23 @@ from typing import Any, Final
 import msgspec
 
 from replica.client import Options
-from replica.metadata.arguments import as_dict, as_text
+from replica.metadata.arguments import as_dict, as_text, id_of
 from replica.metadata.errors import InvalidValue
 from replica.metadata.lifecycle.records import Header
 from replica.metadata.metrics.names import flatten_metric
 from replica.metadata.metrics.points import validate_metric_name, validate_metric_value, validate_step
 from replica.metadata.metrics.series import STEP_MAX
+from replica.metadata.model import Ref
 from replica.metadata.objects.params import PARAMS_MAX, batches, flatten
 from replica.metadata.objects.tags import TAGS_MAX, validate_tags
+from replica.metadata.properties import validate_custom
 from replica.metadata.space.deleter import validate_retention
 from replica.metadata.tracking.file_copies import FileCopies
 from replica.metadata.tracking.file_queue import FileQueue
-from replica.metadata.tracking.files import UnusableSource, UploadFailed, as_path, store_files
-from replica.metadata.tracking.records import LoggedFile, Params, Points, Tags
+from replica.metadata.tracking.files import UnusableSource, UploadFailed, as_path, store_files, validate_artifact_name
+from replica.metadata.tracking.records import Input, LoggedFile, Params, Points, Tags
 from replica.metadata.tracking.redaction import REDACTED, redact
+from replica.metadata.tracking.registry import model_aliases
 from replica.metadata.tracking.settings import logger
 from replica.metadata.tracking.spool import LogKind, LogWriter
 
@@ -78,12 +82,11 @@ class Recorder:
     def __init__(self, directory: Path, kind: LogKind, header: Header, config: RunConfig) -> None:
         self.log = LogWriter(directory, kind, header)
         self.files = FileQueue(lambda: LogWriter(directory, "files", self.header), self.warn_once)
-        self.header = header
+        self.directory, self.header, self.config = directory, header, config
         self.transfers: set[str] = set()
         """The external ids of the files that are being uploaded right now."""
         self.ended = False
         """The run's result is in the log, or the log is closed: later records would not be uploaded."""
-        self._config = config
         self._metric_names: set[str] = set()
         self._param_names: set[str] = set()
         self._warned: set[str] = set()
@@ -135,6 +138,14 @@ class Recorder:
             if len(known) < NAMES_CACHED_MAX:
                 known.add(valid)
 
+    def log_params(self, params: object, *, mask_secrets: bool | None = None) -> None:
+        """Add or replace parameters: a mapping, dataclass or argparse namespace, flattened to dotted names.
+
+        Secrets such as ``hf_token`` are masked, unless ``mask_secrets`` is False here or at the start of the run.
+        """
+        masked = self.config.mask_secrets if mask_secrets is None else mask_secrets
+        self.params(validate_params(params, mask_secrets=masked))
+
     def params(self, params: Mapping[str, Any]) -> None:
         """Append parameters that `validate_params` returned. Raises `InvalidValue`."""
         if (count := len(self._param_names | params.keys())) > PARAMS_MAX:
@@ -143,8 +154,13 @@ class Recorder:
         for batch in batches(params):
             self.log.append(Params(batch))
 
-    def tags(self, tags: Mapping[str, str | None]) -> None:
-        """Append tags. Raises `InvalidValue`."""
+    def log_input(self, ref: Ref | str, *, role: str = "") -> None:
+        """Record that the run used an artifact, given as itself, by id, or as `AsyncMetadata.resolve` takes it."""
+        used = as_text("a name", ref) if isinstance(ref, str) else id_of(ref)
+        self.log.append(Input(used, as_text("a role", role)))
+
+    def set_tags(self, tags: Mapping[str, str | None]) -> None:
+        """Set tags of the run; None removes one."""
         self._append_tags(validate_tags(tags))
 
     def attempt_tags(self, tags: Mapping[str, str | None]) -> None:
@@ -160,29 +176,55 @@ class Recorder:
         """Tag the run with the number of points that this process had to drop."""
         if self.log.dropped:
             name = DROPPED_TAG if self.log.reader.kind == "owner" else f"{DROPPED_TAG}.{self.log.reader.writer:x}"
-            self.tags({name: str(self.log.dropped)})
+            self.set_tags({name: str(self.log.dropped)})
             self.log.dropped = 0
 
-    def file(
+    def store_artifact(
         self,
         source: Any,
-        name: str,
-        *,
-        model: bool,
-        aliases: list[str],
-        properties: dict[str, Any],
+        name: str | None,
         keep: int | None = None,
         pattern: str | None = None,
+        *,
         background: bool = False,
+    ) -> str | None:
+        """The blocking half of `Run.log_artifact`."""
+        if name is None:
+            if not isinstance(source, str | os.PathLike):
+                raise InvalidValue(f"a {type(source).__name__} needs a name, such as name='figure.png'")
+            name = os.path.basename(os.path.abspath(source))
+        record = LoggedFile(validate_artifact_name(name), f"f-{uuid.uuid4().hex}")
+        return self._file(source, record, keep, pattern, background=background)
+
+    def store_model(
+        self,
+        path: str | os.PathLike[str],
+        name: str,
+        aliases: str | Iterable[str],
+        properties: Mapping[str, Any] | None,
+        keep: int | None = None,
+        *,
+        background: bool = False,
+    ) -> str | None:
+        """The blocking half of `Run.log_model`."""
+        if not isinstance(path, str | os.PathLike):
+            raise InvalidValue(f"a model must be a file or directory, not a {type(path).__name__}: save it first")
+        full = model_aliases(validate_artifact_name(name), aliases)
+        record = LoggedFile(
+            name, f"m-{uuid.uuid4().hex}", model=True, aliases=full, properties=validate_custom(properties)
+        )
+        return self._file(path, record, keep, None, background=background)
+
+    def _file(
+        self, source: Any, record: LoggedFile, keep: int | None, pattern: str | None, *, background: bool
     ) -> str | None:
         """Upload files and append their record. Returns the artifact's external id; None if it has to wait, or is lost.
 
         Raises:
             InvalidValue: ``source`` is missing or of no supported kind.
         """
-        config = self._config
-        external_id = f"{'m' if model else 'f'}-{uuid.uuid4().hex}"
-        record = LoggedFile(name, external_id, model, aliases, properties, location=config.location)
+        name, external_id = record.name, record.external_id
+        record = msgspec.structs.replace(record, location=self.config.location)
         if pattern is not None and (keep is None or not fnmatchcase(name, as_text("a pattern", pattern))):
             raise InvalidValue(f"pattern= names the series of {name!r} for keep=, so it needs that and must match")
         if keep is not None:
@@ -219,9 +261,9 @@ class Recorder:
         # Versions are numbered in the order in which they were logged.
         if queue.has_series(record) and not queue.outage:
             queue.wait()
-        if not (self._config.offline or queue.outage or queue.has_series(record)):
+        if not (self.config.offline or queue.outage or queue.has_series(record)):
             try:
-                record = store_files(record, path, self.header, self._config.storage_options)
+                record = store_files(record, path, self.header, self.config.storage_options)
             except UnusableSource:
                 raise
             except UploadFailed as error:
@@ -240,7 +282,7 @@ class Recorder:
 
     def _leave_for_sync(self, record: LoggedFile, path: Path) -> None:
         """Spool a file in a log of its own: another thread has ended the run during its upload."""
-        log = LogWriter(self.log.path.parent, "files", self.header)
+        log = LogWriter(self.directory, "files", self.header)
         try:
             log.append(record if record.uri else FileCopies(log.path).add(record, path)[0])
             if not log.persist():
@@ -276,5 +318,4 @@ class Recorder:
         if not saved or self.header.url == "memory:":
             logger.error("%s: %s neither in the store nor safe in the spool, and may be lost", run, what)
         else:
-            directory = self.log.path.parent
-            logger.warning("%s: %s not in the store yet. Upload them with: synod md sync %s", run, what, directory)
+            logger.warning("%s: %s not in the store yet. Upload them with: synod md sync %s", run, what, self.directory)

@@ -10,12 +10,15 @@ from typing import Any, Protocol, Self
 
 from replica.client import AsyncStore, Store
 from replica.client.errors import Closed
+from replica.metadata.delegation import delegate, facade
 from replica.metadata.errors import WrongState
 from replica.metadata.lifecycle.outputs import Output
-from replica.metadata.model import COMPLETE, Artifact, Execution, Ref
+from replica.metadata.model import COMPLETE, Artifact, Execution
 from replica.metadata.store import AsyncMetadata
+from replica.metadata.tracking.owner import Owner
 from replica.metadata.tracking.run import Run
 from replica.metadata.tracking.signals import SIGTERM
+from replica.metadata.tracking.worker import Participant
 
 
 class SyncMetadata(Protocol):
@@ -26,6 +29,7 @@ class SyncMetadata(Protocol):
     def _inner(self, store: AsyncStore) -> AsyncMetadata: ...
 
 
+@facade
 class SyncRun:
     """A live run, created by `start_run`, `Metadata.execution` or `Metadata.resume`. See `Run`."""
 
@@ -83,21 +87,10 @@ class SyncRun:
         """See `Run.log`."""
         self._started.record_points(step, values)
 
-    def log_metrics(self, metrics: Mapping[str, Any], step: int | None = None) -> None:
-        """See `Run.log_metrics`."""
-        self._started.log_metrics(metrics, step)
-
-    def log_params(self, params: object, *, mask_secrets: bool | None = None) -> None:
-        """See `Run.log_params`."""
-        self._started.log_params(params, mask_secrets=mask_secrets)
-
-    def set_tags(self, tags: Mapping[str, str | None]) -> None:
-        """See `Run.set_tags`."""
-        self._started.set_tags(tags)
-
-    def log_input(self, ref: Ref | str, *, role: str = "") -> None:
-        """See `Run.log_input`."""
-        self._started.log_input(ref, role=role)
+    log_metrics = delegate("_started", Run.log_metrics)
+    log_params = delegate("_started", Run.log_params)
+    set_tags = delegate("_started", Run.set_tags)
+    log_input = delegate("_started", Run.log_input)
 
     def log_artifact(
         self,
@@ -109,7 +102,8 @@ class SyncRun:
         background: bool = False,
     ) -> Artifact | None:
         """See `Run.log_artifact`."""
-        return self._published(self._started.store_artifact(source, name, keep, pattern, background=background))
+        recorder = self._started._recorder
+        return self._published(recorder.store_artifact(source, name, keep, pattern, background=background))
 
     def log_model(
         self,
@@ -122,15 +116,15 @@ class SyncRun:
         background: bool = False,
     ) -> Artifact | None:
         """See `Run.log_model`."""
-        return self._published(self._started.store_model(path, name, aliases, properties, keep, background=background))
+        recorder = self._started._recorder
+        return self._published(recorder.store_model(path, name, aliases, properties, keep, background=background))
 
     def _published(self, external_id: str | None) -> Artifact | None:
-        run = self._started
         if external_id is None:
             return None
-        if (worker := run.worker()) is not None:
-            return worker.published(external_id)
-        return self._metadata.store.call(lambda _store: run.published(external_id))
+        if isinstance(role := self._started._role, Participant):
+            return role.worker().published(external_id)
+        return self._metadata.store.call(lambda _store: role.flusher.published(external_id))
 
     def output(
         self,
@@ -145,61 +139,61 @@ class SyncRun:
         external_id: str | None = None,
     ) -> Output:
         """See `Run.add_output`."""
-        run = self._started
-        run.knows("artifact", type, properties)  # raises in a worker before it connects
+        result = self._started._result
         fields = {"role": role, "name": name, "uri": uri, "digest": digest, "external_id": external_id}
         return self._metadata.store.call(
-            lambda _store: run.add_output(type, properties=properties, custom=custom, **fields)
+            lambda _store: result.add_output(type, properties=properties, custom=custom, **fields)
         )
 
     def set(self, *, properties: Mapping[str, Any] | None = None, custom: Mapping[str, Any] | None = None) -> None:
         """See `Run.set`."""
-        run = self._started
-        if properties and not run.knows("execution", run.type, properties):
-            self._metadata.store.call(lambda _store: run.verify("execution", run.type, properties))
-        run.set(properties=properties, custom=custom)
+        result, type_name = self._started._result, self._started.type
+        if properties and not result.knows("execution", type_name, properties):
+            self._metadata.store.call(lambda _store: result.verify("execution", type_name, properties))
+        self._started.set(properties=properties, custom=custom)
 
     def flush(self) -> None:
         """See `Run.flush`."""
-        run = self._started
-        if (worker := run.worker()) is not None:
-            worker.flush_all()
-        elif not run.ended:
-            self._metadata.store.call(lambda _store: run.flush())
+        if isinstance(role := self._started._role, Participant):
+            role.worker().flush()
+        elif not role.ended:
+            self._metadata.store.call(lambda _store: role.flush())
 
     def complete(self) -> None:
         """See `Run.complete`."""
-        if queue := self._started.pending_files():
+        owner = self._started._owner
+        if queue := owner.pending_files():
             queue.wait()
-        self._started.record_completion()
-        self._upload_end(COMPLETE)
+        owner.record_completion()
+        self._upload_end(owner, COMPLETE)
 
     def finish(self, error: BaseException | None = None) -> None:
         """End the run as leaving its block does; for a run that is used without ``with``."""
-        if queue := self._started.pending_files(error):
+        if isinstance(role := self._started._role, Participant):
+            if role.leave(error) and self._on_end is not None:
+                try:
+                    with suppress(Closed):
+                        self._metadata.store.call(lambda _store: role.upload_if_independent(self._started._backend))
+                finally:
+                    self._on_end()
+            return
+        if queue := role.pending_files(error):
             try:
                 queue.wait()
             except BaseException as interruption:  # Ctrl-C, or the application's signal handler
                 queue.close()
                 self.finish(interruption)
                 raise
-        if (state := self._started.record_end(error)) is not None:
-            self._upload_end(state)
-        elif self._started.leave(error) and self._on_end is not None:
-            try:
-                with suppress(Closed):
-                    self._metadata.store.call(lambda _store: self._started.upload_if_independent())
-            finally:
-                self._on_end()
+        if (state := role.record_end(error)) is not None:
+            self._upload_end(role, state)
 
-    def _upload_end(self, state: str) -> None:
-        run = self._started
+    def _upload_end(self, owner: Owner, state: str) -> None:
         try:
-            self._metadata.store.call(lambda _store: run.upload_end(failing=state != COMPLETE))
+            self._metadata.store.call(lambda _store: owner.upload_end(failing=state != COMPLETE))
         except Closed:
-            run.pending = True
+            owner.pending = True
         finally:
-            run.abandon()
+            owner.close(uploaded=False)
             if self._on_end is not None:
                 self._on_end()
 

@@ -18,22 +18,25 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple, TypeVar
 
+from msgspec.structs import replace
+
 from replica.client import AsyncStore, Store
 from replica.client.errors import SynodError
+from replica.client.port import scheme_of
 from replica.metadata.backend import Backend
 from replica.metadata.errors import RunLost
 from replica.metadata.lifecycle.records import Header
-from replica.metadata.model import RUNNING, Artifact
-from replica.metadata.tracking.file_queue import FileWork
+from replica.metadata.model import RUNNING, Artifact, Execution
 from replica.metadata.tracking.files import UploadFailed
-from replica.metadata.tracking.owner import ANSWER_TIMEOUT_S, RETRY_S, UPLOAD_EVERY_S, is_embedded
+from replica.metadata.tracking.flusher import UPLOAD_EVERY_S, Flusher
+from replica.metadata.tracking.handover import upload_own_attempts
 from replica.metadata.tracking.recorder import Recorder, RunConfig
 from replica.metadata.tracking.records import Cursor
+from replica.metadata.tracking.result import end_for
 from replica.metadata.tracking.settings import spool_root
 from replica.metadata.tracking.shutdown import survive_exit
 from replica.metadata.tracking.signals import SIGTERM, TERMINATION_TIMEOUT_S
 from replica.metadata.tracking.spool import logs_in
-from replica.metadata.tracking.uploader import Uploader
 from replica.ownership.process import Liveness
 from replica.platforms import now
 
@@ -52,8 +55,13 @@ class RunHandle(NamedTuple):
     directory: str
 
 
+def is_embedded(url: str) -> bool:
+    """Return True for a store that only the connection which opened it can reach."""
+    return scheme_of(url) in {"memory", "file"}
+
+
 class Worker:
-    """One process's writer for one run; get it with `worker_for`."""
+    """One process's writer for one run; get it with `Participant.worker`."""
 
     def __init__(self, handle: RunHandle) -> None:
         header, self._config, host, directory = handle
@@ -64,72 +72,46 @@ class Worker:
         self.recorder = Recorder(self._directory, "worker", header, self._config)
         self._connects = not self._config.offline and not is_embedded(header.url)
         self._store = Store(header.url, self._config.options)
-        self._uploader: Uploader | None = None
-        self._uploading = asyncio.Lock()
+        self._flusher: Flusher | None = None
         self._stopped = threading.Event()
-        self._pid = os.getpid()
+        self.pid = os.getpid()
         self.used_at = now()
         self.terminated = False
         self.pending = False
         """True once it is closed with records left in the spool."""
         if self._connects:
-            self.recorder.files.execute = self._execute_file_work
+            self.recorder.files.execute = lambda work: self.call(lambda flusher: flusher.run_file_work(work))
             if not self._owner_uploads():
-                self.call(_nothing, None)  # no thread can be started once the interpreter exits
+                self.call(lambda _flusher: asyncio.sleep(0))  # no thread can be started once the interpreter exits
             threading.Thread(target=self._keep_uploading, name="synod-worker", daemon=True).start()
         SIGTERM.add(self)
         atexit.register(self.close)
         if (multiprocessing := sys.modules.get("multiprocessing.util")) is not None:
             multiprocessing.Finalize(None, _close_all, exitpriority=0)  # its children skip atexit
 
-    def flush(self, timeout_s: float | None = None) -> None:
-        """Upload this worker's log, unless only the owner can reach the store. Raises the store's errors."""
-        self.call(self._upload, timeout_s)
+    def flush(self) -> None:
+        """Upload this worker's log and files, unless only the owner can reach the store. Raises the store's errors."""
+        self.call(Flusher.upload)
+        self.call(lambda _flusher: self.recorder.files.flush())
 
-    def flush_all(self) -> None:
-        """Like `flush`, and wait for the background uploads too."""
-        self.flush()
-        self.call(lambda _uploader: self.recorder.files.flush(), None)
-
-    def published(self, external_id: str | None) -> Artifact | None:
-        """Wait briefly until a logged file is in the store, and return its artifact."""
-        if external_id is None:
-            return None
-
-        async def publish(uploader: Uploader) -> Artifact | None:
-            await self._upload(uploader)
-            return await uploader.artifact(external_id)
-
-        with suppress(SynodError, TimeoutError):
-            return self.call(lambda uploader: uploader.while_answered(publish(uploader), ANSWER_TIMEOUT_S), None)
+    def published(self, external_id: str) -> Artifact | None:
+        """See `Flusher.published`."""
+        with suppress(SynodError):
+            return self.call(lambda flusher: flusher.published(external_id))
         return None
 
-    def call(self, work: Callable[[Uploader], Awaitable[R]], timeout_s: float | None) -> R | None:
+    def call(self, work: Callable[[Flusher], Awaitable[R]], timeout_s: float | None = None) -> R | None:
         """Run ``work`` on the worker's connection. Returns None if it has none. Raises `TimeoutError`."""
 
         async def run(store: AsyncStore) -> R:
-            if self._uploader is None:
+            if self._flusher is None:
                 await survive_exit(store)
                 header = self.recorder.header
-                backend = Backend(store, prefix=header.prefix, actor=header.actor)
-                self._uploader = Uploader(backend, header, storage_options=self._config.storage_options)
+                self._flusher = Flusher(Backend(store, prefix=header.prefix, actor=header.actor), self.recorder)
             async with asyncio.timeout(timeout_s):
-                return await work(self._uploader)
+                return await work(self._flusher)
 
         return self._store.call(run) if self._connects else None
-
-    async def _upload(self, uploader: Uploader) -> None:
-        async with self._uploading:
-            await uploader.upload(self.recorder.log.reader)
-            self.recorder.identify(uploader.header)
-
-    def _execute_file_work(self, work: FileWork) -> None:
-        async def run(uploader: Uploader) -> None:
-            timeout_s = max(self._config.exit_timeout_s, ANSWER_TIMEOUT_S)
-            await uploader.while_answered(self._upload(uploader), timeout_s)
-            await uploader.run_file_work(work, timeout_s)
-
-        self.call(run, None)
 
     def _owner_uploads(self) -> bool:
         return self.recorder.log.on_disk and any(
@@ -139,11 +121,11 @@ class Worker:
     def _keep_uploading(self) -> None:
         while not self._stopped.wait(UPLOAD_EVERY_S):
             try:
-                if not self._owner_uploads():
-                    self.flush()
+                if not self._owner_uploads() or (self._flusher is not None and self._flusher.unreachable):
+                    self.call(Flusher.upload)
                     if now() - self.used_at > IDLE_S and not (self.recorder.transfers or self.recorder.files):
                         self.used_at = now()
-                        if self.call(_has_ended, None):
+                        if self.call(_has_ended):
                             self._retire()
             except RunLost as error:
                 self._warn_lost(error)
@@ -156,7 +138,7 @@ class Worker:
 
     def _retire(self) -> None:
         """Free the threads, files and connection, or a long-lived pool would keep them for every run it has served."""
-        _WORKERS.pop((self._pid, self.recorder.header.key), None)
+        _WORKERS.pop((self.pid, self.recorder.header.key), None)
         # A call that already holds this worker finishes first; later ones get a new worker.
         while not self._stopped.wait(UPLOAD_EVERY_S) and self.recorder.transfers:
             pass
@@ -164,7 +146,7 @@ class Worker:
 
     def release(self) -> None:
         """Like `close`, and also free the connection."""
-        key = self._pid, self.recorder.header.key
+        key = self.pid, self.recorder.header.key
         if _WORKERS.get(key) is self:
             _WORKERS.pop(key, None)
         self.close()
@@ -173,7 +155,7 @@ class Worker:
 
     def close(self, timeout_s: float | None = None) -> None:
         """Hand the log over to the owner, or upload it within a bounded time."""
-        if self._pid != os.getpid() or self._stopped.is_set():
+        if self.pid != os.getpid() or self._stopped.is_set():
             return
         self._stopped.set()
         SIGTERM.remove(self)
@@ -189,21 +171,13 @@ class Worker:
         self.recorder.close(uploaded=uploaded)
 
     def _flush_within(self, timeout_s: float) -> bool:
-        async def retrying(uploader: Uploader) -> None:
-            while True:
-                try:
-                    return await self._upload(uploader)
-                except RunLost as error:
-                    self._warn_lost(error)
-                    return None
-                except SynodError:
-                    await asyncio.sleep(RETRY_S)
-
         try:
-            self.call(retrying, timeout_s)
+            return self.call(lambda flusher: flusher.retrying(flusher.upload), timeout_s) is not None
+        except RunLost as error:
+            self._warn_lost(error)
+            return True
         except (SynodError, OSError, RuntimeError):
             return False
-        return True
 
     def on_sigterm(self) -> None:
         """Only the owner records the signal: a pool terminates its workers as a matter of course."""
@@ -217,19 +191,70 @@ class Worker:
 _WORKERS: Final[dict[tuple[int, str], Worker]] = {}
 
 
-def worker_for(handle: RunHandle) -> Worker:
-    """Return this process's worker for a run. A pool unpickles the run for every task; all copies share one log."""
-    key = os.getpid(), handle.header.key
-    worker = _WORKERS.get(key)
-    if worker is None:
-        worker = _WORKERS[key] = Worker(handle)
-    worker.used_at = now()
-    return worker
+class Participant:
+    """The role of a process that does not own a run. Its `Worker` is created on demand, and retires when it is idle.
 
+    Args:
+        is_rank: this process has started the run as a rank, and has to `leave` it.
+    """
 
-def existing_worker(handle: RunHandle) -> Worker | None:
-    """Return this process's worker for a run, if it has one."""
-    return _WORKERS.get((os.getpid(), handle.header.key))
+    def __init__(self, handle: RunHandle, execution: Execution | None, *, is_rank: bool = False) -> None:
+        self._handle, self.execution, self._is_rank = handle, execution, is_rank
+        self.pid = os.getpid()
+        self.pending = False
+
+    @property
+    def handle(self) -> RunHandle:
+        """What a worker needs to log to the run."""
+        if not self._handle.header.id and (worker := _WORKERS.get((self.pid, self._handle.header.key))):
+            self._handle = self._handle._replace(header=worker.recorder.header)
+        return self._handle
+
+    @property
+    def header(self) -> Header:
+        """The run's header, with its id once this process has joined."""
+        return self.handle.header
+
+    def worker(self) -> Worker:
+        """Return this process's worker. A pool unpickles the run for every task; all copies share one log."""
+        key = self.pid, self.header.key
+        worker = _WORKERS.get(key)
+        if worker is None:
+            worker = _WORKERS[key] = Worker(self._handle)
+        worker.used_at = now()
+        return worker
+
+    def live_recorder(self) -> Recorder:
+        """Return the worker's recorder."""
+        recorder = self.worker().recorder
+        SIGTERM.install()
+        return recorder
+
+    async def flush(self) -> None:
+        """See `Run.flush`."""
+        await asyncio.to_thread(self.worker().flush)
+
+    def leave(self, error: BaseException | None) -> bool:
+        """Upload this rank's log, and release its worker. Returns False in other processes, or if repeated."""
+        if not self._is_rank:
+            return False
+        self._is_rank = False
+        if (worker := _WORKERS.get((self.pid, self.header.key))) is not None:
+            if not (header := worker.recorder.header).id and header.attempt is not None:
+                end = end_for(error, terminated=worker.terminated)
+                worker.recorder.identify(replace(header, attempt=replace(header.attempt, end=end)))
+            worker.release()
+            self._handle, self.pending = self._handle._replace(header=worker.recorder.header), worker.pending
+        return True
+
+    async def upload_if_independent(self, backend: Backend) -> None:
+        """After `leave`: give a task whose rank 0 never came a run of its own."""
+        header, config, _, _ = self.handle
+        if header.attempt is None or header.id or config.offline:
+            return
+        if not (header.attempt.launch.explicit or header.attempt.launch.distributed):
+            identity = await upload_own_attempts(backend, header, config.storage_options)
+            self._handle, self.pending = self._handle._replace(header=replace(header, id=identity)), not identity
 
 
 def _close_all() -> None:
@@ -237,10 +262,6 @@ def _close_all() -> None:
         worker.close()
 
 
-async def _nothing(_uploader: Uploader) -> None:
-    pass
-
-
-async def _has_ended(uploader: Uploader) -> bool:
-    run, _ = await uploader.result(Cursor())
+async def _has_ended(flusher: Flusher) -> bool:
+    run, _ = await flusher.uploader.result(Cursor())
     return run is None or run.state != RUNNING

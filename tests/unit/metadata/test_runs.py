@@ -95,7 +95,7 @@ def test_a_cancelled_run_is_marked_so(store):
 def test_a_run_whose_lease_has_ended_has_failed_and_publishes_nothing(lab):
     with pytest.raises(RunLost), lab.execution("Train") as run:
         run.output("Model", name="m")
-        lab.store.revoke_lease(run._run._heartbeat.lease)
+        lab.store.revoke_lease(run._run._owner.heartbeat.lease)
         # It counts as failed from this revision on, although that state is not stored yet.
         assert lab.get(run.id).state == "FAILED"
         assert [each.id for each in lab.find("Train", "state = 'FAILED'")] == [run.id]

@@ -1,0 +1,132 @@
+"""The start of a live run: it is created, resumed or joined, which gives the process its role."""
+
+from __future__ import annotations
+
+import socket
+import uuid
+from collections.abc import Mapping
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from replica.metadata.backend import Backend
+from replica.metadata.lifecycle.attempts import AttemptStarter
+from replica.metadata.lifecycle.creation import create_run, prepare_run
+from replica.metadata.lifecycle.records import ATTEMPT_FORMAT, Attempt, Begin, Header
+from replica.metadata.lifecycle.resume import NO_FENCE, next_step, resume_run
+from replica.metadata.lifecycle.states import read_owned_run
+from replica.metadata.model import Execution, now_ms
+from replica.metadata.objects import staging
+from replica.metadata.storage.keys import EdgeCode
+from replica.metadata.tracking.handover import recover_attempts
+from replica.metadata.tracking.heartbeat import Heartbeat
+from replica.metadata.tracking.owner import Owner
+from replica.metadata.tracking.ranks import is_worker, wait_to_join
+from replica.metadata.tracking.recorder import RunConfig
+from replica.metadata.tracking.system_metrics import SystemMonitor
+from replica.metadata.tracking.worker import Participant, RunHandle
+
+
+class RunSpec(msgspec.Struct, frozen=True, kw_only=True):
+    """The validated description of a run to start."""
+
+    begin: Begin
+    config: RunConfig
+    ttl_s: float
+    reclaim: bool = False
+    params: Mapping[str, Any] = {}
+    machine: SystemMonitor | None = None
+    deferrable: bool = False
+    """The run starts even if the store is unreachable, and is created there later."""
+    attempt: Attempt | None = None
+    """Names the run to resume or to join, for a job that may have several processes."""
+    resumed: int | None = None
+    step: int | None = None
+    reopen: bool = False
+    """Without `attempt`: the run to resume, the step at which it continues, and whether it may be complete."""
+
+
+class RunStarter:
+    """Starts one run."""
+
+    def __init__(self, backend: Backend, spec: RunSpec) -> None:
+        self._backend, self._spec, self._begin = backend, spec, spec.begin
+        self._heartbeat = Heartbeat(backend, spec.ttl_s, reclaim=spec.reclaim)
+        self._execution: Execution | None = None
+        self._first_step = spec.step or 0
+
+    async def start(self) -> tuple[Owner | Participant, int | None]:
+        """Return the process's role, and its first default step; None if only the store knows that."""
+        backend, spec, attempt = self._backend, self._spec, self._spec.attempt
+        header = Header(
+            key=uuid.uuid4().hex, url=backend.db.store.url, prefix=backend.keys.prefix.decode(), actor=backend.db.actor
+        )
+        if attempt is not None:
+            header = replace(header, attempt=attempt, format=ATTEMPT_FORMAT)
+        if spec.deferrable:
+            self._begin = replace(spec.begin, external_id=str(header.ref))
+        joins = attempt is not None and await is_worker(backend, attempt)
+        role = await (self._join(header) if joins else self._own(header))
+        if (attempt := role.header.attempt) is None:
+            return role, self._first_step
+        return role, attempt.step if attempt.first_step is None else attempt.first_step
+
+    async def _join(self, header: Header) -> Participant:
+        spec = self._spec
+        if not spec.config.offline:
+            header = await wait_to_join(self._backend, header)
+        if header.id:
+            self._execution = await read_owned_run(self._backend, header)
+        elif spec.deferrable and header.attempt is not None:
+            begin = replace(self._begin, time_ms=header.attempt.time_ms)
+            header = replace(header, begin=begin, attempt=replace(header.attempt, params=dict(spec.params)))
+        return Participant(RunHandle(header, spec.config, socket.gethostname(), ""), self._execution, is_rank=True)
+
+    async def _own(self, header: Header) -> Owner:
+        spec, heartbeat = self._spec, self._heartbeat
+        if spec.deferrable:
+            header = replace(header, begin=replace(self._begin, time_ms=now_ms()))
+        else:
+            try:
+                header = await (self._create_or_resume(header) if spec.attempt is None else self._start_attempt(header))
+            except BaseException:
+                await heartbeat.release()
+                raise
+            heartbeat.attach()
+        owner = Owner(
+            self._backend,
+            header,
+            spec.config,
+            heartbeat,
+            begin=self._begin,
+            execution=self._execution,
+            machine=spec.machine,
+        )
+        await owner.start(spec.params, spec.begin.tags)
+        return owner
+
+    async def _start_attempt(self, header: Header) -> Header:
+        backend = self._backend
+        await recover_attempts(backend, header, self._spec.config.storage_options)
+        header = await AttemptStarter(backend, header, await prepare_run(backend, self._heartbeat.grant)).start()
+        self._execution = await read_owned_run(backend, header)
+        edges = backend.keys.edges_of(header.id, EdgeCode.CONTEXTS)
+        contexts = await backend.db.read_ids(edges, backend.db.newest_revision)
+        self._begin = Begin(type=self._execution.type, contexts=[*contexts])
+        return header
+
+    async def _create_or_resume(self, header: Header) -> Header:
+        backend, spec, fence = self._backend, self._spec, NO_FENCE
+        if spec.resumed is None:
+            run = await create_run(backend, spec.begin, await prepare_run(backend, self._heartbeat.grant))
+        else:
+            await recover_attempts(backend, replace(header, id=spec.resumed), spec.config.storage_options)
+            lease = await prepare_run(backend, self._heartbeat.grant)
+            run, fence, contexts = await resume_run(backend, spec.resumed, lease, spec.step, reopen=spec.reopen)
+            if spec.step is None:
+                self._first_step = await next_step(backend, run.id)
+            self._begin = Begin(type=run.type, contexts=[*contexts])
+            await staging.roll_back(backend.db, run.id)
+        self._execution = run
+        return replace(header, id=run.id, created_ms=run.create_time_ms, turn=fence, store=backend.files.identity.id)
