@@ -37,15 +37,7 @@ from replica.metadata.objects.reader import decode_edge
 from replica.metadata.objects.staging import staged_keys
 from replica.metadata.storage.codec import decode_object, decode_type
 from replica.metadata.storage.database import PREFIX, Database
-from replica.metadata.storage.keys import (
-    ALIAS,
-    KIND_AT_SOURCE,
-    KIND_AT_TARGET,
-    LAYOUT_3,
-    hexadecimal,
-    trailing_id,
-    type_number,
-)
+from replica.metadata.storage.keys import ALIAS, KIND_AT_SOURCE, LAYOUT_3, leading_id, trailing_id, type_number
 from replica.metadata.traces.check import record_faults
 from replica.output import printable
 
@@ -205,7 +197,7 @@ class _Checker:
 
     def _check_state(self, found: Artifact) -> None:
         if needed := reference_of(found):
-            self.expected.add(reference := self.keys.references + needed.group + hexadecimal(found.id))
+            self.expected.add(reference := self.keys.reference(needed.group, found.id))
             if found.created <= self.indexed_since:
                 self.optional.add(reference)
         if found.state == PURGED:
@@ -250,23 +242,20 @@ class _Checker:
     async def _edges(self) -> None:
         forward: dict[tuple[int, int, str], str] = {}
         back: dict[tuple[int, int, str], str] = {}
-        begin = len(self.keys.edges_of(0))
         targets: set[tuple[int, bytes]] = set()
 
         def visit(item: KeyValue) -> None:
-            here = int(item.key[begin - 17 : begin - 1], 16)
-            code = item.key[begin : begin + 2]
+            here, code = leading_id(self.keys.edges, item.key), self.keys.edge_code(item.key)
             if code == ALIAS:
                 targets.add((here, item.value))
                 if item.key != self.keys.alias_at(here, item.value.decode()):
                     self.report.add(f"alias {item.value!r} is stored at {item.key!r}")
                 return
             edge = decode_edge(here, code, trailing_id(item.key), item.value)
-            if edge is None or len(item.key) != begin + 18:
+            if edge is None or item.key != self.keys.edge_at(here, code, trailing_id(item.key)):
                 self.report.add(f"{item.key!r} is not an edge")
                 return
             ends = forward if code in KIND_AT_SOURCE else back
-            assert code in KIND_AT_SOURCE or code in KIND_AT_TARGET
             ends[edge.source, edge.target, edge.kind] = edge.role
 
         await self._visit_all(self.keys.edges, visit)
@@ -341,14 +330,13 @@ class _Checker:
 
         def version(item: KeyValue) -> None:
             self.report.versions += 1
-            owner, number = item.key[len(self.keys.versions) :].split(b"/")
-            parsed = Version.parse(number.decode())
+            owner, parsed = leading_id(self.keys.versions, item.key), self.keys.parse_version(item.key)
             identity = int(item.value)
             of, text = self.published.pop(identity, (0, ""))
-            if parsed is None or (of, Version.parse_stored(text)) != (int(owner, 16), parsed):
+            if parsed is None or (of, Version.parse_stored(text)) != (owner, parsed):
                 self.report.add(f"version {item.key!r} leads to {identity}, which is a different version")
             if parsed is not None:
-                numbered.setdefault(int(owner, 16), []).append((parsed, identity))
+                numbered.setdefault(owner, []).append((parsed, identity))
 
         await self._visit_all(self.keys.assets, asset)
         await self._visit_all(self.keys.asset_names, name)
@@ -401,7 +389,7 @@ class _Checker:
         tags: set[bytes] = set()
 
         def summary(item: KeyValue) -> None:
-            owner, writer = int(item.key[len(self.keys.summaries) :][:16], 16), trailing_id(item.key)
+            owner, writer = leading_id(self.keys.summaries, item.key), trailing_id(item.key)
             if owner not in self.objects:  # a deletion removes the entries first
                 return
             found = msgspec.msgpack.decode(item.value, type=WriterSummary)
@@ -411,7 +399,7 @@ class _Checker:
 
         def tag(item: KeyValue) -> None:
             self.report.tags += 1
-            owner = int(item.key[len(self.keys.tags) :][:16], 16)
+            owner = leading_id(self.keys.tags, item.key)
             if owner not in self.objects and owner not in unfinished:
                 self.report.add(f"tag {item.key!r} has no owner")
             name, text = msgspec.msgpack.decode(item.value, type=tuple[str, str])
@@ -425,7 +413,7 @@ class _Checker:
             tags.discard(item.key)
 
         def owned(item: KeyValue) -> None:
-            owner = int(item.key[len(self.keys.params) :][:16], 16)
+            owner = leading_id(self.keys.params, item.key)
             if owner not in self.objects and owner not in unfinished:
                 self.report.add(f"{item.key!r} has no owner")
 
@@ -440,8 +428,7 @@ class _Checker:
 
     def _record(self, item: KeyValue) -> None:
         self.report.records += 1
-        hint = item.key[len(self.keys.audit) :][:16]
-        if not hint < hexadecimal(item.create_revision) or item.version != 1:
+        if leading_id(self.keys.audit, item.key) >= item.create_revision or item.version != 1:
             self.report.add(f"audit record {item.key!r} was modified, or its hint is not before its commit")
 
 

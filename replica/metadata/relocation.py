@@ -25,7 +25,7 @@ from replica.metadata.model import OBJECT_BYTES_MAX, RESERVED, AnyObject, Artifa
 from replica.metadata.objects.file_registry import Registration, Release, path_of
 from replica.metadata.storage.addresses import root_uri, split_address
 from replica.metadata.storage.codec import decode_address, decode_object, encode
-from replica.metadata.storage.file_paths import GROUP_BYTES, to_location
+from replica.metadata.storage.file_paths import to_location
 from replica.metadata.storage.keys import LAYOUT_3
 from replica.metadata.storage.transaction import TransactionBuilder
 
@@ -116,7 +116,7 @@ class Relocation:
                     txn.put(key, value)
 
         async for page in self._db.scan_prefix(prefix, self._db.newest_revision):
-            keys = [item.key for item in page if item.key[len(prefix) :][:GROUP_BYTES] not in unmoved and moved(item)]
+            keys = [item.key for item in page if self._db.keys.file_group(item.key) not in unmoved and moved(item)]
             for begin in range(0, len(keys), BATCH_OBJECTS):
                 batch = keys[begin : begin + BATCH_OBJECTS]
                 await self._db.transact(None, partial(build, batch), prefetch=batch)

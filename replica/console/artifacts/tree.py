@@ -17,8 +17,8 @@ from replica.console.artifacts.root import ArtifactRoot, Entry, check_path, join
 from replica.metadata import Artifact
 from replica.metadata.backend import Backend
 from replica.metadata.mlflow.listing_cache import ListingCache, written_objects
-from replica.metadata.model import FILE_TYPE, SERIAL_BITS
-from replica.metadata.storage.keys import EdgeCode, hexadecimal, trailing_id
+from replica.metadata.model import FILE_TYPE
+from replica.metadata.storage.keys import EdgeCode, trailing_id, type_range
 
 
 class Mount(NamedTuple):
@@ -137,9 +137,7 @@ class _FileListing:
 
     def __init__(self, backend: Backend, root: ArtifactRoot, run: int, file_type: int) -> None:
         self.db, self._reader, self._root = backend.db, backend.reader, root
-        outputs = backend.keys.edges_of(run, EdgeCode.OUTPUTS)
-        first, last = (outputs + hexadecimal(number << SERIAL_BITS) for number in (file_type, file_type + 1))
-        self.bounds = first, last
+        self.bounds = type_range(backend.keys.edges_of(run, EdgeCode.OUTPUTS), file_type)
 
     def id_of(self, item: KeyValue) -> int:
         return trailing_id(item.key)

@@ -13,6 +13,7 @@ from typing import Final
 
 import msgspec
 
+from replica.client.ranges import successor
 from replica.kv.operations import prefix_end
 from replica.metadata.assets.versions import AssetStore
 from replica.metadata.errors import AlreadyExists
@@ -96,7 +97,7 @@ class AssetRenamer:
         done = False
         if not (retired and aliases):
             prefix = self._keys.version_list(asset.id)
-            first = progress.after + b"\x00" if progress.after else prefix
+            first = successor(progress.after) if progress.after else prefix
             pages = self._db.scan(first, prefix_end(prefix), txn.revision, page=VERSIONS_PER_STEP)
             page = await anext(pages, None) or []
             await txn.prefetch(self._keys.object(int(item.value)) for item in page)

@@ -49,7 +49,7 @@ from replica.metadata.objects.types import TypeCatalog
 from replica.metadata.objects.writer import ObjectWriter, new_object
 from replica.metadata.storage.codec import decode_object, encode
 from replica.metadata.storage.database import Database, reclaiming
-from replica.metadata.storage.keys import ALIAS, PLAIN_BYTES_MAX, EdgeCode, trailing_id, validate_text
+from replica.metadata.storage.keys import ALIAS, EdgeCode, trailing_id, validate_text
 from replica.metadata.storage.transaction import TransactionBuilder
 
 LATEST: Final = "latest"
@@ -289,7 +289,7 @@ class AssetStore:
 
     async def aliases_of(self, asset: int, name: str, revision: int) -> dict[str, int]:
         """Return the aliases ``name@WORD`` that point at versions of an asset, by their word."""
-        prefixes = [self._keys.aliases + b"=" + f"{name}@".encode()[:PLAIN_BYTES_MAX], self._keys.aliases + b"#"]
+        prefixes = self._keys.aliases_starting(f"{name}@")
         targets = {int(item.value) for items in await self._db.fetch_prefixes(prefixes, revision) for item in items}
         stored = await self._reader.read_stored(sorted(targets), revision)
         ours = [each.id for each in stored if isinstance(each, Artifact) and each.asset == asset]

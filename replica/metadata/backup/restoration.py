@@ -187,7 +187,7 @@ class SnapshotRestorer:
             path = f"{upload_directory(store, 0, upload)}/{inner}".rstrip("/")
             target = parse_path(f"/{path}")
             assert target is not None
-            if await self._db.get_key(self._db.keys.condemnations + target.group) is None:
+            if await self._db.get_key(self._db.keys.condemnation(target.group)) is None:
                 return path
 
     async def _existing_path(self, record: ObjectRecord, here: AnyObject) -> str:

@@ -27,8 +27,8 @@ from replica.metadata.tracking.registry import register_file
 
 async def require_write_access(metadata: AsyncMetadata) -> int:
     """Return the newest revision, or raise `PermissionDenied` unless the connection's token may write metadata."""
-    # Replicas authorize both branches of a transaction. This key is never written.
-    key = metadata.keys.layout + b"?"
+    # Replicas authorize both branches of a transaction.
+    key = metadata.keys.unwritten
     return (await metadata.store.transaction([Compare(key, "exists", "=", 1)], [Delete(key)])).revision
 
 
@@ -40,13 +40,13 @@ async def begin_upload(metadata: AsyncMetadata, uri: str) -> tuple[bool, int]:
     backend, keys, path = metadata.backend, metadata.keys, parse_path(uri)
     if path is None or path.kind != "mlflow" or not path.inner:
         return False, await require_write_access(metadata)
-    native_id, key = padded_native_id(path.name), backend.files.registration_key(path)
+    native_id, key = padded_native_id(path.name), backend.keys.registration(path)
     external_id = MODEL_PREFIX + path.name if path.name.startswith("m-") else path.name
     owner_key = keys.external(external_id) if native_id is None else keys.object(native_id)
 
     async def build(txn: TransactionBuilder) -> bool:
         await backend.files.require_available(txn, uri)
-        txn.delete(backend.files.release_key(path))
+        txn.delete(backend.keys.release(path))
         if (owner := await txn.peek(owner_key)) is None:
             return False
         if (earlier := await txn.get(key)) is not None:
@@ -63,11 +63,13 @@ async def begin_upload(metadata: AsyncMetadata, uri: str) -> tuple[bool, int]:
 async def read_deleted(metadata: AsyncMetadata, uri: str, revision: int) -> Callable[[str], bool]:
     """Return a test of whether a name below a URI was deleted, although its file may not have been removed yet."""
     db, keys, path = metadata.backend.db, metadata.keys, parse_path(uri)
-    if path is None or not (releases := await db.read_prefix(keys.releases + path.group, revision)):
+    if path is None:
         return lambda _: False
-    registrations, references, parents = await db.fetch_prefixes(
-        [keys.registrations + path.group, keys.references + path.group, keys.references + PARENTS], revision
-    )
+    registered, released, referenced = keys.file_records_of(path.group)
+    if not (releases := await db.read_prefix(released, revision)):
+        return lambda _: False
+    prefixes = [registered, referenced, keys.references_of(PARENTS)]
+    registrations, references, parents = await db.fetch_prefixes(prefixes, revision)
     group = FileGroup(path.group, registrations, releases)
     group.references.update(item.value.decode() for item in references)
     directories = {item.value.decode() for item in parents}
@@ -95,8 +97,8 @@ async def record_upload(
         await backend.files.require_available(txn, uri)
         if registered and (path := parse_path(uri)):
             removed = Overloaded(f"{name} was deleted while it was uploaded")  # clients repeat the upload on this
-            await txn.require_present(backend.files.registration_key(path), lambda: removed)
-            txn.delete(backend.files.release_key(path))
+            await txn.require_present(backend.keys.registration(path), lambda: removed)
+            txn.delete(backend.keys.release(path))
         if (external := await txn.get(backend.keys.external(external_id))) is None:
             await register_file(backend, txn, run, record)
             return

@@ -18,7 +18,7 @@ from typing import Any, Final
 import msgspec
 
 from replica.client import KeyValue
-from replica.client.ranges import FEW_KEYS, PAGE_KEYS_MAX
+from replica.client.ranges import FEW_KEYS, PAGE_KEYS_MAX, successor
 from replica.kv.operations import TRANSACTION_OPERATIONS_MAX, prefix_end
 from replica.metadata.backend import Backend
 from replica.metadata.errors import StaleRevision
@@ -27,10 +27,11 @@ from replica.metadata.mlflow.ended_runs import EndedRuns
 from replica.metadata.mlflow.entities import RunInfo
 from replica.metadata.mlflow.experiments import ExperimentStore
 from replica.metadata.mlflow.filters import Field
-from replica.metadata.model import SERIAL_BITS, AuditRecord, Context, Execution
+from replica.metadata.model import AuditRecord, Context, Execution
 from replica.metadata.query.range_cache import REVISIONS_PER_READ
 from replica.metadata.storage.codec import decode_object
-from replica.metadata.storage.keys import EdgeCode, trailing_id, type_number
+from replica.metadata.storage.id_scan import list_ids
+from replica.metadata.storage.keys import EdgeCode, leading_id, trailing_id, type_number
 from replica.metadata.storage.reads import FETCHES_MAX
 
 ROWS_MAX: Final = 500_000
@@ -196,12 +197,7 @@ class RunCache:
 
     async def _listed(self, prefix: bytes, numbers: Iterable[int]) -> set[int]:
         """Return the ids of the given types at the end of the keys with a prefix."""
-        found: set[int] = set()
-        for number in numbers:
-            first, last = (prefix + b"%016x" % (each << SERIAL_BITS) for each in (number, number + 1))
-            async for page in self._db.scan(first, last, self.revision, keys_only=True, page=PAGE_KEYS_MAX):
-                found.update([trailing_id(item.key) for item in page])
-        return found
+        return set(await list_ids(self._db, prefix, numbers, self.revision))
 
     async def _load(self, ids: Sequence[int], experiment_id: str) -> list[Row]:
         """Read the runs with these sorted ids: by a scan while they are dense, and the rest one by one."""
@@ -214,7 +210,7 @@ class RunCache:
 
         if len(ids) > FETCHES_MAX:
             wanted = set(keys)
-            async for page in self._db.scan(keys[0], keys[-1] + b"\x00", self.revision):
+            async for page in self._db.scan(keys[0], successor(keys[-1]), self.revision):
                 add(hits := [item for item in page if item.key in wanted])
                 if len(hits) < SCAN_DENSITY_MIN * len(page):
                     break
@@ -225,7 +221,7 @@ class RunCache:
 
 def _owners(items: Iterable[KeyValue], prefix: bytes) -> set[int]:
     """Return the ids that follow a prefix in the keys that have it."""
-    return {int(item.key[len(prefix) :][:16], 16) for item in items if item.key.startswith(prefix)}
+    return {leading_id(prefix, item.key) for item in items if item.key.startswith(prefix)}
 
 
 def _to_row(run: Execution, experiment_id: str) -> Row:

@@ -25,7 +25,8 @@ from replica.metadata.model import LOGGED_MODEL_TYPE, Artifact, Execution
 from replica.metadata.objects.params import decode_param
 from replica.metadata.objects.spellings import format_param
 from replica.metadata.objects.tags import decode_tag
-from replica.metadata.storage.keys import INDEXED_BYTES_MAX, EdgeCode, decode_number, trailing_id, type_number
+from replica.metadata.storage.index_keys import entry_owner, entry_value
+from replica.metadata.storage.keys import EdgeCode, trailing_id, type_number
 
 INDEX_SCAN_MIN: Final = 1000
 """From this many missing values on, the index is scanned."""
@@ -100,22 +101,22 @@ class ColumnLoader:
         """Fill in the values that the index determines, unless it is much larger than the number of runs."""
         metric = field.entity == "metric"
         name = statistic_index("last", field.key) if metric else f"tag:{field.key}"
-        entries: dict[int, bytes | None] = {}
+        entries: dict[int, float | str | None] = {}
         for number in set(map(type_number, ids)):
             prefix = self._keys.value_index(number, name)
             pages = self._db.scan(prefix, prefix_end(prefix), self._cache.revision, keys_only=True, page=PAGE_KEYS_MAX)
             async for page in pages:
                 for item in page:
-                    identity = int(item.key[-32:-16], 16)
+                    identity = entry_owner(item.key)
                     # With several writers, only the summaries say which value is the latest.
-                    entries[identity] = None if identity in entries else item.key[len(prefix) + 1 : -32]
+                    entries[identity] = None if identity in entries else entry_value(prefix, item.key)
                 if len(entries) > KEYS_PER_READ * len(ids):
                     return
         if metric:  # the index lags behind a tail
             entries |= dict.fromkeys(await self._backend.summaries.tails.owners(self._cache.revision))
         for identity, value in entries.items():
-            if value is not None and (metric or len(value) <= INDEXED_BYTES_MAX):
-                column.setdefault(identity, decode_number(value) if metric else value[:-1].decode())
+            if value is not None:
+                column.setdefault(identity, value)
         if metric or field.key != PARENT_TAG:  # a native run has only the edge
             column.update((each, UNINDEXED if metric else None) for each in ids if each not in entries)
 

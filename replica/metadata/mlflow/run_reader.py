@@ -106,7 +106,7 @@ class RunReader:
         """Return the code, the other end and the role of the edges that MLflow shows."""
         found = []
         for item in edges:
-            code = item.key[-18:-16]
+            code = self._db.keys.edge_code(item.key)
             if code in {EdgeCode.CONTEXTS, EdgeCode.PARENT_RUN, EdgeCode.INPUTS, EdgeCode.OUTPUTS}:
                 other = trailing_id(item.key)
                 # A run may have many files, which need not be read.

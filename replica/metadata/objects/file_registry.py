@@ -24,9 +24,9 @@ from replica.metadata.errors import WrongState
 from replica.metadata.model import FILE_TYPE, LOGGED_MODEL_TYPE, AnyObject, Artifact, now_ms
 from replica.metadata.storage.codec import encode
 from replica.metadata.storage.database import Database
-from replica.metadata.storage.file_paths import FilePath, Reference, hash_path, parse_path, parse_reference
+from replica.metadata.storage.file_paths import FilePath, Reference, parse_path, parse_reference
 from replica.metadata.storage.identity import StoreIdentity
-from replica.metadata.storage.keys import LAYOUT_3, hexadecimal
+from replica.metadata.storage.keys import LAYOUT_3
 from replica.metadata.storage.transaction import TransactionBuilder
 
 PIN_TTL_S: Final = 60.0
@@ -74,14 +74,6 @@ class FileRegistry:
         self._db, self._keys = db, db.keys
         self.identity = StoreIdentity(db)
 
-    def registration_key(self, path: FilePath) -> bytes:
-        """Return the key of a path's `Registration`."""
-        return self._keys.registrations + path.group + hash_path(path.inner)
-
-    def release_key(self, path: FilePath) -> bytes:
-        """Return the key of a path's `Release`."""
-        return self._keys.releases + path.group + hash_path(path.inner)
-
     async def register(self, txn: TransactionBuilder, uri: str, properties: Mapping[str, Any]) -> None:
         """Record that this store wrote a file, or a directory with the manifest in ``properties``."""
         if (path := parse_path(uri)) is None or path.kind == "legacy":
@@ -95,7 +87,7 @@ class FileRegistry:
             [file["name"] for file in manifest.get("files", ())] if uri.endswith("/") else [],
             manifest.get("external", {}).get("name", ""),
         )
-        txn.put(self.registration_key(path), encode(registration))
+        txn.put(self._keys.registration(path), encode(registration))
 
     async def require_available(self, txn: TransactionBuilder, uri: str) -> None:
         """Require that the files at a URI are not condemned. Raises `WrongState`, or `Overloaded` if that will pass."""
@@ -106,7 +98,7 @@ class FileRegistry:
             return WrongState(f"the files at {uri} were removed as garbage; log them again")
 
         if (reference := parse_reference(uri, literal=False)) is not None:
-            await txn.require_absent(self._keys.condemnations + reference.group, condemned)
+            await txn.require_absent(self._keys.condemnation(reference.group), condemned)
 
     def track(self, txn: TransactionBuilder, before: AnyObject | None, after: AnyObject | None) -> None:
         """Update the references and releases for an object that is created, changed or deleted."""
@@ -114,11 +106,11 @@ class FileRegistry:
         if old == new:
             return
         if old is not None and isinstance(before, Artifact):
-            txn.delete(self._keys.references + old.group + hexadecimal(before.id))
+            txn.delete(self._keys.reference(old.group, before.id))
             if (path := path_of(before)) and has_brought(before, path):
-                txn.put(self.release_key(path), encode(Release(before.uri, now_ms())))
+                txn.put(self._keys.release(path), encode(Release(before.uri, now_ms())))
         if new is not None and after is not None and self._db.layout >= LAYOUT_3:
-            txn.put(self._keys.references + new.group + hexadecimal(after.id), new.path.encode())
+            txn.put(self._keys.reference(new.group, after.id), new.path.encode())
 
     @asynccontextmanager
     async def pin(self) -> AsyncIterator[int]:
@@ -130,7 +122,7 @@ class FileRegistry:
         async with self._db.store.lease(PIN_TTL_S) as lease:
 
             async def build(txn: TransactionBuilder) -> None:
-                txn.put(self._keys.pins + hexadecimal(lease.id), self._db.actor.encode(), lease=lease.id)
+                txn.put(self._keys.pin(lease.id), self._db.actor.encode(), lease=lease.id)
 
             yield (await self._db.commit(None, build))[1]
             lease.check()

@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import Final
 
 from replica.client import Compare, KeyValue, Put, Range
+from replica.client.ranges import successor
 from replica.kv.operations import Transaction, prefix_end
 from replica.metadata.errors import StaleRevision
 from replica.metadata.storage.database import Database
@@ -70,4 +71,4 @@ async def backfill_past_states(db: Database, cursor: bytes) -> AsyncIterator[byt
 
     async for page in db.scan(cursor or db.keys.objects, prefix_end(db.keys.objects), 0, page=PAGE_KEYS):
         await asyncio.gather(*map(backfill, page))
-        yield page[-1].key + b"\x00"
+        yield successor(page[-1].key)

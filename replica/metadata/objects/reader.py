@@ -119,12 +119,11 @@ class ObjectReader:
         return [each for each in await self.objects_at(ids, revision) if isinstance(each, kind)]
 
     async def read_edges(self, identity: int, code: bytes, revision: int) -> list[Edge]:
-        begin = len(self._keys.edges_of(identity))
         items = await self._db.read_prefix(self._keys.edges_of(identity, code), revision)
         edges = (
-            decode_edge(identity, item.key[begin : begin + 2], trailing_id(item.key), item.value)
+            decode_edge(identity, found, trailing_id(item.key), item.value)
             for item in items
-            if item.key[begin : begin + 2] != ALIAS
+            if (found := self._keys.edge_code(item.key)) != ALIAS
         )
         return [edge for edge in edges if edge is not None]
 

@@ -20,7 +20,7 @@ from replica.client.errors import Conflict, NotCommitted
 from replica.metadata.errors import AlreadyExists, WrongState
 from replica.metadata.storage.codec import encode
 from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import trailing_id
+from replica.metadata.storage.keys import plain_name, trailing_id
 from replica.metadata.storage.transaction import TransactionBuilder
 
 BATCH_KEYS: Final = 120
@@ -67,7 +67,7 @@ async def stage(db: Database, run: int, ids: Sequence[int], puts: Sequence[Put])
                 if _is_claim(db, each.key):
                     await txn.require_absent(each.key, lambda taken: _taken(taken.key if taken else b""))
                 elif each.key.startswith(db.keys.references):
-                    condemnation = db.keys.condemnations + each.key[len(db.keys.references) : -16]
+                    condemnation = db.keys.condemnation(db.keys.file_group(each.key))
                     await txn.require_absent(condemnation, lambda _: WrongState("an output's files were removed"))
                 txn.put(each.key, each.value)
 
@@ -152,7 +152,7 @@ def _is_claim(db: Database, key: bytes) -> bool:
 
 
 def _taken(key: bytes) -> NotCommitted:
-    name = key.partition(b"/=")[2].decode(errors="replace")
+    name = plain_name(key)
     return AlreadyExists(
         f"the name or external id {name!r} of an output is taken" if name else "an output's name is taken"
     )

@@ -238,7 +238,7 @@ class TypeCatalog:
 
     async def types_at(self, revision: int, kind: Kind | None = None) -> list[TypeDef]:
         """Return all types at a revision."""
-        prefix = self._keys.types + (one_of(kind, "a kind", KINDS)[:1].encode() if kind is not None else b"")
+        prefix = self._keys.types if kind is None else self._keys.types_of(kind)
         return [decode_type(item) for item in await self._db.read_prefix(prefix, revision)]
 
     async def type_at(self, revision: int, name: str, kind: Kind | None = None) -> TypeDef:

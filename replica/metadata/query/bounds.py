@@ -13,7 +13,7 @@ import msgspec
 
 from replica.metadata.query.filters import And, Comparison, Field, Node, Or, conjuncts
 from replica.metadata.query.index_cache import CachedIndex
-from replica.metadata.storage.keys import encode_number
+from replica.metadata.storage.index_keys import rank_of
 
 Index = TypeVar("Index")
 """The identifier of an index."""
@@ -82,7 +82,7 @@ def _comparison_range(field: Field, relation: str, constant: object) -> tuple[in
     """Return the encoded range in which a comparison can be true."""
     if isinstance(constant, bool) or not isinstance(constant, int | float):
         return None
-    encoded = int(encode_number(constant), 16)
+    encoded = rank_of(constant)
     # Metrics are floats, so if the constant is exactly a float too, a strict comparison can exclude it.
     exact = field.of == "metrics" and (isinstance(constant, float) or abs(constant) <= EXACT_MAX)
     match relation:

@@ -16,11 +16,12 @@ from replica.metadata.objects.reader import ObjectReader
 from replica.metadata.objects.tags import TagStore
 from replica.metadata.objects.types import TypeCatalog
 from replica.metadata.query.filters import Comparison, evaluate
-from replica.metadata.query.indexes import Index, IndexSelector
+from replica.metadata.query.indexes import IndexSelector
 from replica.metadata.query.plan import NO_RELATED_DATA, QueryPlan, RelatedData, field_getter
 from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import EdgeCode, hexadecimal, type_number
+from replica.metadata.storage.index_keys import Index
+from replica.metadata.storage.keys import EdgeCode, id_range, type_number
 
 CANDIDATE_BATCH: Final = 512
 """Candidates that are read and filtered at once."""
@@ -76,7 +77,7 @@ class CandidateScanner:
             low, high = lowest << SERIAL_BITS, (highest + 1) << SERIAL_BITS
             if begin is not None:
                 low, high = (low, min(high, begin + 1)) if backwards else (max(low, begin), high)
-            return prefix + hexadecimal(low), prefix + hexadecimal(max(low, high))
+            return id_range(prefix, low, max(low, high))
 
         async def read_listed(
             first: bytes, last: bytes, index: Index = MEMBER_INDEX, skipped: Iterable[int] = ()

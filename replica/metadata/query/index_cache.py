@@ -11,11 +11,11 @@ the objects.
 from __future__ import annotations
 
 import asyncio
-import sys
 from array import array
 from bisect import bisect_left, bisect_right
 from collections import OrderedDict, deque
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from functools import partial
 from typing import Final, TypeAlias
 
 from replica.client import KeyValue
@@ -23,6 +23,7 @@ from replica.client.errors import SynodError
 from replica.client.transport.background import spawn_background
 from replica.metadata.query import range_cache
 from replica.metadata.query.range_cache import KEYS_PER_READ, ReadChanges
+from replica.metadata.storage.index_keys import number_key, parse_numbers
 
 NUMBERS_MAX: Final = 1 << 20
 """Total number of cached entries, 16 bytes each."""
@@ -75,8 +76,9 @@ class CachedIndex:
         """Read the whole index at ``revision``."""
         numbers, ids = array("Q"), array("Q")
         async for page in pages():
-            numbers += parse_hex_column(page, len(self._prefix))
-            ids += parse_hex_column(page, len(self._prefix) + 16)
+            page_numbers, page_ids = parse_numbers(self._prefix, page)
+            numbers += page_numbers
+            ids += page_ids
             if len(ids) > NUMBERS_MAX:
                 self.too_many = True
                 return
@@ -113,10 +115,7 @@ class CachedIndex:
 
     def entries(self, first: bytes, last: bytes, *, descending: bool) -> Iterator[tuple[bytes, int]]:
         """Yield the key up to the id, and the id, of each entry from ``first`` to before ``last``."""
-
-        def part(number: int) -> bytes:
-            return self._prefix + b"%016x" % number
-
+        part = partial(number_key, self._prefix)
         # An update replaces the arrays, so these references are a snapshot.
         numbers, ids = self._numbers, self._ids
         low, high = (bisect_left(numbers, end, key=part) for end in (first, last))
@@ -174,11 +173,3 @@ class IndexCache:
             if each is not index:
                 numbers -= len(each)
                 each.evict()
-
-
-def parse_hex_column(page: Sequence[KeyValue], at: int) -> array[int]:
-    """Parse the 16 hexadecimal digits at an offset in each key."""
-    found = array("Q", bytes.fromhex(b"".join([item.key[at : at + 16] for item in page]).decode()))
-    if sys.byteorder == "little":
-        found.byteswap()
-    return found

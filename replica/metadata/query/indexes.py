@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Collection, Iterable
+from collections.abc import AsyncIterator, Collection
 from typing import Final
-
-import msgspec
 
 from replica.client import KeyValue
 from replica.client.ranges import PAGE_KEYS_MAX
@@ -15,26 +13,16 @@ from replica.metadata.metrics.summaries import INDEXED_STATISTICS, statistic_ind
 from replica.metadata.model import TypeDef
 from replica.metadata.query.bounds import derive_bounds, estimate_selectivity, ids_within, indexes_in
 from replica.metadata.query.filters import Field, Node, required_comparisons
-from replica.metadata.query.index_cache import CachedIndex, IndexCache, parse_hex_column
+from replica.metadata.query.index_cache import CachedIndex, IndexCache
 from replica.metadata.query.plan import QueryPlan, index_covers, index_range
 from replica.metadata.query.range_cache import Pairs
 from replica.metadata.storage.database import Database
+from replica.metadata.storage.index_keys import Index, parse_numbers
 
 SELECTIVITY_MAX: Final = 0.5
 """A filter that matches a larger fraction is evaluated on the objects, since few reads are wasted."""
 
 NUMERIC: Final = frozenset({"int", "float"})
-
-
-class Index(msgspec.Struct, frozen=True):
-    """An index's key prefix, and the length of the key suffix after the value: an id, and possibly a writer."""
-
-    begin: bytes
-    suffix_bytes: int
-
-    def ids(self, page: Iterable[KeyValue]) -> list[int]:
-        """Return the object id of each key."""
-        return [int(item.key[-self.suffix_bytes :][:16], 16) for item in page]
 
 
 class IndexSelector:
@@ -62,7 +50,7 @@ class IndexSelector:
         found: dict[Index, tuple[int, bytes, bytes]] = {}
         for each in required_comparisons(node):
             index = self.index_of(typedef, each.field)
-            ends = None if index is None else index_range(index.begin, each)
+            ends = None if index is None else index_range(index, each)
             if index is None or ends is None:
                 continue
             rank = {"=": 0, "LIKE": 1}.get(each.relation, 3)
@@ -106,7 +94,7 @@ class IndexSelector:
 
     async def cached_index(self, index: Index, revision: int) -> CachedIndex | None:
         """Return the cached copy of a numeric index, or None if it is not loaded yet."""
-        first = index.begin + b"n"
+        first = index.numbers
         last = prefix_end(first)
 
         def pages() -> AsyncIterator[list[KeyValue]]:
@@ -117,7 +105,7 @@ class IndexSelector:
             scan = self._db.scan(first, last, until, keys_only=True, page=PAGE_KEYS_MAX, changed_since=since)
             async for items in scan:
                 page = [item for item in items if item.mod_revision > since]  # older replicas return all keys
-                found += zip(parse_hex_column(page, len(first)), parse_hex_column(page, len(first) + 16), strict=True)
+                found += zip(*parse_numbers(first, page), strict=True)
             return found
 
         return await self.cache.get(self._cache_owner, first, revision, changes, pages)

@@ -19,11 +19,12 @@ from replica.kv.operations import prefix_end
 from replica.metadata.model import AnyObject
 from replica.metadata.query.candidates import CANDIDATE_BATCH, EDGE_BATCH, CandidateScanner
 from replica.metadata.query.creation_order import CreationOrder
-from replica.metadata.query.indexes import Index, IndexSelector
-from replica.metadata.query.plan import NULL_RANK, QueryPlan, RelatedData, has_ambiguous_order
+from replica.metadata.query.indexes import IndexSelector
+from replica.metadata.query.plan import NULL_RANK, QueryPlan, RelatedData
 from replica.metadata.query.range_cache import Pairs
 from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import EdgeCode, encode_value, trailing_id
+from replica.metadata.storage.index_keys import Index, has_ambiguous_order
+from replica.metadata.storage.keys import EdgeCode, trailing_id
 
 Cursor: TypeAlias = tuple[Any, ...] | None
 
@@ -266,7 +267,7 @@ class PageScanner:
         if after is not None:
             if after[0] == NULL_RANK:
                 return None
-            here = begin + encode_value(plan.value_at(after, typedef.properties.get(field.name) == "bool"))
+            here = index.value_key(plan.value_at(after, typedef.properties.get(field.name) == "bool"))
             if has_ambiguous_order(here):
                 return None
             first, last = (first, min(last, prefix_end(here))) if plan.descending else (max(first, here), last)
@@ -285,7 +286,7 @@ class PageScanner:
             matches = await self._candidates.read_matching(plan, ids)
             kept = _merge(plan, kept, [each for each in matches if plan.sort_key(each)[0] != NULL_RANK], limit, after)
             if entries and len(kept) > limit:
-                bound = begin + encode_value(plan.value(kept[-1], field))
+                bound = index.value_key(plan.value(kept[-1], field))
                 if entries[-1][0] < bound if plan.descending else entries[-1][0] > bound:
                     return kept
             walked += keys
@@ -308,7 +309,7 @@ class PageScanner:
             return
         size = batch_size if possible is None else PAGE_KEYS
         async for page in self._db.scan(first, last, plan.revision, keys_only=True, reverse=descending, page=size):
-            parts = (item.key[: -index.suffix_bytes] for item in page)
+            parts = index.value_keys(page)
             entries = [
                 each for each in zip(parts, index.ids(page), strict=True) if possible is None or each[1] in possible
             ]

@@ -10,7 +10,6 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from replica.kv.operations import prefix_end
 from replica.metadata.arguments import as_text, as_tuple
 from replica.metadata.errors import FilterError, InvalidValue
 from replica.metadata.model import AnyObject, Context, MetricSummary, TypeDef
@@ -30,7 +29,8 @@ from replica.metadata.query.filters import (
     unquote,
 )
 from replica.metadata.query.like import literal_prefix
-from replica.metadata.storage.keys import encode_value, type_number
+from replica.metadata.storage.index_keys import Index
+from replica.metadata.storage.keys import type_number
 
 ORDERS_MAX: Final = 8
 """Maximum number of sort fields."""
@@ -178,11 +178,6 @@ def index_covers(typedef: TypeDef, field: Field) -> bool:
     )
 
 
-def has_ambiguous_order(key: bytes) -> bool:
-    """Return True if a key encodes a string with a zero byte, for which key order is not value order."""
-    return b"\x00" in key[:-1]
-
-
 def _descending_key(text: str) -> tuple[int, ...]:
     """Return a key that sorts strings in reverse, each before its own prefixes."""
     return (*(-ord(character) for character in text), 1)
@@ -316,24 +311,11 @@ def parse_order(order_by: str) -> tuple[Field, bool]:
     return Field("", name), descending
 
 
-def index_range(begin: bytes, each: Comparison) -> tuple[bytes, bytes] | None:
+def index_range(index: Index, each: Comparison) -> tuple[bytes, bytes] | None:
     """Return a key range that holds all matches of a comparison. It may be too wide, never too narrow."""
     if each.relation == "LIKE":
-        prefix = begin + encode_value(literal_prefix(each.value))[:-1]
-        return prefix, prefix_end(prefix)
-    if each.relation in {"IN", "!="}:
-        return None
-    part = encode_value(each.value)
-    # Long strings are indexed by a prefix, so an equal entry may lie on either side of the bound.
-    same = begin + (part[:-1] if part[:1] == b"s" else part)
-    kind = begin + part[:1]
-    match each.relation:
-        case "=":
-            return begin + part, prefix_end(begin + part)
-        case "<" | "<=":
-            return kind, prefix_end(same)
-        case _:
-            return same, prefix_end(kind)
+        return index.prefix_range(literal_prefix(each.value))
+    return None if each.relation in {"IN", "!="} else index.comparison_range(each.relation, each.value)
 
 
 def encode_token(token: PageToken) -> str:

@@ -10,12 +10,11 @@ import asyncio
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Final
 
-from replica.client.ranges import PAGE_KEYS_MAX
 from replica.metadata.arguments import as_text, as_tuple
 from replica.metadata.backend import Backend
 from replica.metadata.errors import NotFound
 from replica.metadata.metrics.summaries import combine_writers
-from replica.metadata.model import DELETED_PROPERTY, EXPERIMENT, SERIAL_BITS, Execution, TypeDef
+from replica.metadata.model import DELETED_PROPERTY, EXPERIMENT, Execution, TypeDef
 from replica.metadata.objects.params import decode_param
 from replica.metadata.objects.tags import decode_tags
 from replica.metadata.query.candidates import CandidateScanner
@@ -24,8 +23,8 @@ from replica.metadata.query.finder import Finder
 from replica.metadata.query.plan import QueryPlan, RelatedData, field_getter
 from replica.metadata.rendering.run_frame import RunRow, require_pandas, to_run_frame
 from replica.metadata.storage.codec import decode_object
-from replica.metadata.storage.id_scan import scan_ids
-from replica.metadata.storage.keys import EdgeCode, hexadecimal, trailing_id
+from replica.metadata.storage.id_scan import list_ids, scan_ids
+from replica.metadata.storage.keys import EdgeCode
 from replica.metadata.storage.reads import FETCHES_MAX
 
 if TYPE_CHECKING:
@@ -118,13 +117,7 @@ class RunTableReader:
         return members
 
     async def _list_ids(self, prefix: bytes, types: Sequence[TypeDef], revision: int) -> list[int]:
-        """Return the ids of these types that follow a prefix in a key."""
-        ids: list[int] = []
-        for typedef in types:
-            first, last = (prefix + hexadecimal((typedef.number + offset) << SERIAL_BITS) for offset in (0, 1))
-            async for page in self._db.scan(first, last, revision, keys_only=True, page=PAGE_KEYS_MAX):
-                ids += [trailing_id(item.key) for item in page]
-        return ids
+        return await list_ids(self._db, prefix, [typedef.number for typedef in types], revision)
 
     async def _read_runs(self, ids: Sequence[int], revision: int) -> list[Execution]:
         groups = await scan_ids(self._db, self._keys.objects, ids, revision)

@@ -10,11 +10,11 @@ import msgspec
 
 from replica.metadata.errors import FilterError
 from replica.metadata.metrics.rows import TailReader
-from replica.metadata.model import SERIAL_BITS, AnyObject
+from replica.metadata.model import AnyObject
 from replica.metadata.query.plan import QueryPlan
 from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import hexadecimal
+from replica.metadata.storage.keys import type_range
 
 NOUNS: Final = {"metrics": "metric", "params": "parameter", "tags": "tag", "custom": "custom property"}
 
@@ -63,8 +63,7 @@ async def _names(db: Database, tails: TailReader, plan: QueryPlan, namespace: st
         for owner in plan.unindexed(typedef) if namespace == "metrics" else ():
             for name in (await tails.read(owner, revision)).names:
                 yield name
-        first, last = (prefix + hexadecimal(number << SERIAL_BITS) for number in (typedef.number, typedef.number + 1))
-        async for page in db.scan(first, last, revision):
+        async for page in db.scan(*type_range(prefix, typedef.number), revision):
             for item in page:
                 if namespace == "custom":
                     for name in _dotted(decode_object(item).custom):

@@ -115,13 +115,11 @@ class FileCollector:
     async def _read(self, ids: list[bytes]) -> list[tuple[FileGroup, KeyValue | None]]:
         """Read the newest records of groups, each with its condemnation."""
         db, keys = self._db, self._keys
-        (layout, *condemnations), self._revision = await db.snapshot(
-            [keys.layout, *(keys.condemnations + group for group in ids)]
-        )
+        (layout, *condemnations), self._revision = await db.snapshot([keys.layout, *map(keys.condemnation, ids)])
         db.check_layout(layout)
         await self._registry.identity.read()
         pins, parents, *records = await db.fetch_prefixes(
-            [keys.pins, keys.references + PARENTS, *(key for group in ids for key in self._prefixes(group))],
+            [keys.pins, keys.references_of(PARENTS), *(key for group in ids for key in keys.file_records_of(group))],
             self._revision,
         )
         self._pinned, groups = bool(pins), []
@@ -136,7 +134,7 @@ class FileCollector:
                 if (
                     release
                     and (path := parse_path(release.uri))
-                    and (self._report.dry_run or self._registry.release_key(path) in stored)
+                    and (self._report.dry_run or self._keys.release(path) in stored)
                 ):
                     group.add_release(release)
             group.references = self._needed_paths(group_id, items)
@@ -148,9 +146,6 @@ class FileCollector:
         if self._survey is not None:
             paths = self._survey.references.get(group, {}) | paths
         return {path for artifact, path in paths.items() if artifact not in self._deleted.get(group, ())}
-
-    def _prefixes(self, group: bytes) -> list[bytes]:
-        return [prefix + group for prefix in (self._keys.registrations, self._keys.releases, self._keys.references)]
 
     async def _collect(self, group: FileGroup, condemnation: KeyValue | None) -> None:
         garbage = list(group.garbage())
@@ -263,8 +258,8 @@ class FileCollector:
         """Condemn a group, and return the revision; 0 if its records have changed or another collector has it."""
         if earlier is not None:
             return 0 if earlier.lease else earlier.mod_revision
-        key, value = self._keys.condemnations + group.id, _UNREGISTERED if group.is_unknown else b""
-        prefixes = (key, self._keys.pins, self._keys.references + PARENTS, *self._prefixes(group.id))
+        key, value = self._keys.condemnation(group.id), _UNREGISTERED if group.is_unknown else b""
+        prefixes = (key, self._keys.pins, self._keys.references_of(PARENTS), *self._keys.file_records_of(group.id))
         conditions = tuple(Unchanged(prefix, prefix_end(prefix), self._revision) for prefix in prefixes)
         try:
             response = await self._db.execute(Transaction(conditions, (Put(key, value, lease.id if lease else 0),)))
@@ -275,9 +270,9 @@ class FileCollector:
 
     async def _forget(self, group: FileGroup, removed: list[FilePath], condemned_at: int, *, unlock: bool) -> None:
         """Delete the records of removed files."""
-        condemnation = self._keys.condemnations + group.id
-        keys = [self._registry.registration_key(path) for path in removed]
-        keys += map(self._registry.release_key, group.spent_releases({path.inner for path in removed}))
+        condemnation = self._keys.condemnation(group.id)
+        keys = [self._keys.registration(path) for path in removed]
+        keys += map(self._keys.release, group.spent_releases({path.inner for path in removed}))
         keys += [condemnation] if unlock else []
         held = Compare(condemnation, "mod", "=", condemned_at)
         for begin in range(0, len(keys), DELETES_MAX):

@@ -20,7 +20,6 @@ from replica.metadata.objects.reader import decode_edge
 from replica.metadata.objects.staging import roll_back_dead
 from replica.metadata.space.planner import Planner, Scope, Step
 from replica.metadata.space.reports import Deletion, Progress, ignore_progress
-from replica.metadata.storage.keys import hexadecimal
 from replica.metadata.storage.transaction import OPERATIONS_MAX, TransactionBuilder
 
 Selector: TypeAlias = Callable[[int], Awaitable[Sequence[int]]]
@@ -149,8 +148,7 @@ class PlanExecutor:
         nodes = [write.step.node for write in batch if write.final]
         edges = await asyncio.gather(*(txn.get_prefix(keys.edges_of(node.obj.id)) for node in nodes))
         for node, items in zip(nodes, edges, strict=True):
-            prefix = keys.edges_of(node.obj.id)
-            planned = {prefix + code + hexadecimal(other) for code, others in node.edges.items() for other in others}
+            planned = {keys.edge_at(node.obj.id, code, other) for code, ids in node.edges.items() for other in ids}
             if any(item.key not in planned for item in items):
                 raise _PlanOutdated
             if isinstance(node.obj, Artifact) and node.is_version:

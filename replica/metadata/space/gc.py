@@ -39,7 +39,7 @@ from replica.metadata.space.planner import MODEL_TYPE, Scope
 from replica.metadata.space.reports import Deletion, Progress, ignore_progress
 from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.database import reclaiming
-from replica.metadata.storage.file_paths import GROUP_BYTES, STORE_ID, STORES, parse_path
+from replica.metadata.storage.file_paths import STORE_ID, STORES, parse_path
 from replica.metadata.storage.keys import EdgeCode
 
 GRACE_S: Final = 7 * 86_400.0
@@ -186,7 +186,7 @@ class GarbageCollector:
             if reference := reference_of(artifact):
                 survey.references.setdefault(reference.group, {})[artifact.id] = reference.path
             if path := path_of(artifact):
-                needed.add(self._backend.files.registration_key(path))
+                needed.add(keys.registration(path))
         for run in await self._backend.reader.objects_at(await db.read_ids(keys.running, revision), revision):
             if isinstance(run, Execution) and run.state == RUNNING:
                 survey.live_runs |= {str(run.id), run.external_id or f"{run.id:032x}"}
@@ -194,7 +194,7 @@ class GarbageCollector:
         groups = set(survey.unregistered)
         for prefix in (keys.registrations, keys.releases):
             async for page in db.scan_prefix(prefix, revision, keys_only=True):
-                groups.update(item.key[len(prefix) :][:GROUP_BYTES] for item in page if item.key not in needed)
+                groups.update(keys.file_group(item.key) for item in page if item.key not in needed)
         return survey, groups
 
     async def _list_uploads(self, policy: Policy, report: Deletion) -> dict[bytes, Garbage]:

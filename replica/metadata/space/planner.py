@@ -32,7 +32,8 @@ from replica.metadata.model import (
 from replica.metadata.objects.file_registry import path_of
 from replica.metadata.objects.tags import decode_tag
 from replica.metadata.storage.file_paths import enclosing_paths
-from replica.metadata.storage.keys import ALIAS, EdgeCode, hexadecimal, trailing_id, type_number
+from replica.metadata.storage.keys import ALIAS, EdgeCode, trailing_id, type_number
+from replica.metadata.storage.trace_keys import TraceKeys
 
 Keep: TypeAlias = Literal["nothing", "used", "models"]
 
@@ -264,13 +265,13 @@ class Planner:
             self._backend.reader.read_stored(wanted, revision),
             db.fetch_prefixes([keys.edges_of(identity) for identity in wanted], revision),
         )
-        begin, running, versions = len(keys.edges_of(0)), [], []
+        running, versions = [], []
         for obj, items in zip(objects, edges, strict=True):
             if obj is None:
                 continue
             node = self._nodes[obj.id] = Node(obj)
             for item in items:
-                if (code := item.key[begin : begin + 2]) == ALIAS:
+                if (code := keys.edge_code(item.key)) == ALIAS:
                     node.aliases.append(item.value.decode())
                 else:
                     node.edges.setdefault(code, []).append(trailing_id(item.key))
@@ -279,7 +280,7 @@ class Planner:
             elif isinstance(obj, Artifact) and (obj.type, obj.state) == (MODEL_TYPE, PUBLISHED):
                 versions.append(node)
             elif obj.type == EXPERIMENT:
-                first = keys.traces + hexadecimal(obj.id)
+                first = TraceKeys(keys).entry(obj.id)
                 (page,) = await db.fetch_pages([Range(first, prefix_end(first), 1, keys_only=True, revision=revision)])
                 node.has_traces = bool(page.items)
         markers = await db.fetch_all([keys.run_markers(node.obj.id)[1] for node in running], revision)

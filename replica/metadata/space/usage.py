@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import re
 from collections import Counter
 from collections.abc import Mapping
 from typing import Any, Final
@@ -23,22 +22,8 @@ from replica.metadata.space.planner import MODEL_TYPE
 from replica.metadata.space.reports import ObjectUsage, Size, Usage
 from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.file_paths import FilePath, enclosing_paths
-from replica.metadata.storage.keys import trailing_id
+from replica.metadata.storage.keys import EdgeCode, Keys, leading_id, trailing_id
 
-_CATEGORIES: Final = {
-    "points": "m/ y/ R/ C/ M/ Y/",
-    "objects": "o/ t/ v/ p/ d/ s/",
-    "parameters and tags": "f/ g/",
-    "edges": "e/",
-    "indexes": "n/ x/ w/ i/ j/ h/",
-    "file records": "F/ G/ D/r/",
-    "traces": "T/ V/",
-    "audit": "a/",
-    "history": "H/",
-    "tombstones": "z/ D/c/",
-}
-_CATEGORY_OF: Final = {start.encode(): name for name, starts in _CATEGORIES.items() for start in starts.split()}
-_OWNED: Final = re.compile(rb"(?:[myRCMYofgebHV]|T/t)/([0-9a-f]{16})")
 _FILE_CATEGORIES: Final = {FILE_TYPE: "files of runs", MODEL_TYPE: "models", LOGGED_MODEL_TYPE: "models"}
 
 
@@ -66,10 +51,10 @@ class UsageReader:
             dry_run=True, grace_s=0, artifacts=artifacts, storage_options=storage_options
         )
         usage = Usage(store=self._backend.files.identity.id, revision=db.newest_revision, garbage=garbage)
-        tally = _Tally(usage, storage_options)
+        tally = _Tally(db.keys, usage, storage_options)
         async for page in db.scan_prefix(db.keys.prefix, usage.revision):
             for item in page:
-                tally.add_record(item.key[len(db.keys.prefix) :], item)
+                tally.add_record(item)
         await tally.add_files()
         tally.rank(limit)
         return usage
@@ -78,7 +63,23 @@ class UsageReader:
 class _Tally:
     """The sums of one scan."""
 
-    def __init__(self, usage: Usage, storage_options: Mapping[str, Any] | None) -> None:
+    def __init__(self, keys: Keys, usage: Usage, storage_options: Mapping[str, Any] | None) -> None:
+        points = (keys.metrics, keys.summaries, keys.rows, keys.columns, keys.tails, keys.envelopes)
+        categories = {
+            "points": points,
+            "objects": (keys.objects, keys.types, keys.assets, keys.versions, keys.drafts, keys.aliases),
+            "parameters and tags": (keys.params, keys.tags),
+            "edges": (keys.edges,),
+            "indexes": (keys.names, keys.externals, keys.asset_names, keys.indexes, keys.values, keys.origins),
+            "file records": (keys.registrations, keys.references, keys.releases),
+            "traces": (keys.traces, keys.trace_ids, keys.trace_links, keys.trace_root, keys.trace_terms),
+            "audit": (keys.audit,),
+            "history": (keys.past_states,),
+            "tombstones": (keys.tombstones, keys.condemnations),
+        }
+        self._keys, self._categories = keys, {family: name for name, some in categories.items() for family in some}
+        self._owned = {*points, keys.objects, keys.params, keys.tags, keys.edges, keys.cursors, keys.past_states}
+        self._owned |= {keys.traces, keys.trace_terms}
         self._usage, self._storage_options = usage, storage_options
         self._record_bytes, self._file_bytes = Counter[int](), Counter[int]()
         self._runs: dict[int, ObjectUsage] = {}
@@ -88,25 +89,28 @@ class _Tally:
         self._groups: dict[bytes, list[tuple[FilePath, Artifact]]] = {}
         self._manifest_sizes: dict[int, list[int]] = {}
 
-    def add_record(self, key: bytes, item: KeyValue) -> None:
-        size = len(item.key) + len(item.value)
-        category = _CATEGORY_OF.get(key[:2]) or _CATEGORY_OF.get(key[:4], "other")
-        self._usage.records.setdefault(category, Size()).add([size])
-        if (match := _OWNED.match(key)) is None:
+    def add_record(self, item: KeyValue) -> None:
+        keys, key = self._keys, item.key
+        family, size = keys.family(key), len(key) + len(item.value)
+        self._usage.records.setdefault(self._categories.get(family, "other"), Size()).add([size])
+        if family not in self._owned:
             return
-        owner, code = int(match[1], 16), key[match.end() :][:3]
+        try:
+            owner = leading_id(family, key)
+        except ValueError:  # not a key of this store
+            return
         self._record_bytes[owner] += size
-        if key.startswith(b"o/"):
+        if family == keys.objects:
             self._add_object(item)
-        elif key.startswith(b"T/t/"):
+        elif family == keys.traces:
             from replica.metadata.traces.records import decode_record
 
             sizes = [batch.stored_size for batch in decode_record(item).batches]
             self._usage.files.setdefault("spans of traces", Size()).add(sizes)
             self._file_bytes[owner] += sum(sizes)
-        elif key.startswith(b"e/") and code == b"/uo":
+        elif family == keys.edges and keys.edge_code(key) == EdgeCode.PRODUCERS:
             self._producers[owner] = trailing_id(key)
-        elif key.startswith(b"e/") and code == b"/mc":
+        elif family == keys.edges and keys.edge_code(key) == EdgeCode.CONTEXTS:
             self._contexts.setdefault(owner, []).append(trailing_id(key))
 
     def _add_object(self, item: KeyValue) -> None:

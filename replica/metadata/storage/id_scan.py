@@ -1,16 +1,16 @@
-"""A skip scan: reads the keys of many objects with range reads where their ids are dense, and one by one elsewhere."""
+"""Scans of keys in which an id follows a prefix, which skip the ids that are not wanted."""
 
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Iterable, Sequence
 from typing import Final
 
 from replica.client import KeyValue
 from replica.client.ranges import PAGE_KEYS_MAX
 from replica.kv.operations import Range, prefix_end
 from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import hexadecimal
+from replica.metadata.storage.keys import hexadecimal, leading_id, trailing_id, type_range
 from replica.metadata.storage.reads import FETCHES_MAX
 
 SKIPPED_KEYS_MAX: Final = 32
@@ -18,7 +18,10 @@ SKIPPED_KEYS_MAX: Final = 32
 
 
 async def scan_ids(db: Database, prefix: bytes, ids: Sequence[int], revision: int) -> list[list[KeyValue]]:
-    """Return the items under ``prefix + ID`` for each id. The ids must be distinct and ascending."""
+    """Return the items under ``prefix + ID`` for each id. The ids must be distinct and ascending.
+
+    It uses range reads where the ids are dense, and reads one by one elsewhere.
+    """
     prefixes = [prefix + hexadecimal(identity) for identity in ids]
     groups: dict[bytes, list[KeyValue]] = {key: [] for key in prefixes}
     width, done, start = len(prefix + hexadecimal(0)), 0, b""
@@ -42,3 +45,24 @@ async def scan_ids(db: Database, prefix: bytes, ids: Sequence[int], revision: in
             groups.update(zip(batch, await db.fetch_prefixes(batch, revision), strict=True))
             done += len(batch)
     return list(groups.values())
+
+
+async def list_ids(db: Database, prefix: bytes, numbers: Iterable[int], revision: int) -> list[int]:
+    """Return the ids that end the keys with a prefix, for the types with these numbers."""
+    ids: list[int] = []
+    for number in numbers:
+        async for page in db.scan(*type_range(prefix, number), revision, keys_only=True, page=PAGE_KEYS_MAX):
+            ids += [trailing_id(item.key) for item in page]
+    return ids
+
+
+async def distinct_ids(db: Database, prefix: bytes, cursor: bytes = b"") -> AsyncIterator[tuple[int, bytes]]:
+    """Yield each id that follows a prefix, and the cursor after it. Reads one key of each, at the newest seen."""
+    while True:
+        following = Range(prefix + cursor, prefix_end(prefix), 1, keys_only=True, revision=db.newest_revision)
+        (page,) = await db.fetch_pages([following])
+        if not page.items:
+            return
+        identity = leading_id(prefix, page.items[0].key)
+        cursor = hexadecimal(identity + 1)
+        yield identity, cursor

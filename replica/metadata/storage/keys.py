@@ -3,19 +3,20 @@
 Ids are 16 hexadecimal digits, so keys sort in id order. A name of up to `PLAIN_BYTES_MAX` bytes appears literally after
 ``=``, a longer one as its SHA-256 after ``#``, so no name can collide with the hash of another.
 
-A method named ``*_of`` returns the prefix or range of several keys.
+A method named ``*_of`` returns the prefix or range of several keys. Only this package builds keys or takes them apart.
 """
 
 from __future__ import annotations
 
 import hashlib
-import math
-import struct
+import re
 from typing import Any, Final
 
 from replica.metadata.arguments import as_text, one_of
 from replica.metadata.errors import InvalidValue
 from replica.metadata.model import KINDS, REPEATED_NAMES, SERIAL_BITS, EdgeKind, TypeDef, Version
+from replica.metadata.storage.file_paths import GROUP_BYTES, FilePath, hash_path
+from replica.metadata.storage.index_keys import encode_value
 
 LAYOUT_2: Final = 2
 """Adds metric summaries. No store is upgraded beyond it implicitly."""
@@ -31,9 +32,6 @@ FIRST_LAYOUT: Final = 1
 
 PREFIX_BYTES_MAX: Final = 40
 PLAIN_BYTES_MAX: Final = 96
-
-INDEXED_BYTES_MAX: Final = 64
-"""Strings are indexed by a prefix of this length; queries recheck the objects."""
 
 WINDOW_STEPS: Final = 4096
 """A chunk of metric points never crosses a multiple of this number of steps."""
@@ -88,6 +86,8 @@ ALIAS: Final = b"xa"
 NONCE_BIT: Final = 1 << 63
 """Set in the random number that ends an audit record's key. Earlier releases put a serial number there."""
 
+_FAMILY: Final = re.compile(rb"[DT]/\w/|[^DT]/")
+
 
 def hexadecimal(number: int) -> bytes:
     return b"%016x" % number
@@ -104,34 +104,6 @@ def encode_text(text: str) -> bytes:
 def type_number(identity: int) -> int:
     """Return the number of an object's type, given its id."""
     return identity >> SERIAL_BITS
-
-
-def encode_number(value: float) -> bytes:
-    """Encode a number so that byte order is numeric order. Integers beyond 2**53 may collide."""
-    try:
-        number = float(value) + 0.0
-    except OverflowError:
-        number = math.inf if value > 0 else -math.inf
-    (bits,) = struct.unpack(">Q", struct.pack(">d", number))
-    bits = bits ^ 0xFFFF_FFFF_FFFF_FFFF if bits >> 63 else bits | 1 << 63
-    return b"%016x" % bits
-
-
-def decode_number(content: bytes) -> float:
-    """Decode the result of `encode_number`."""
-    bits = int(content, 16)
-    (number,) = struct.unpack(">d", (bits ^ 1 << 63 if bits >> 63 else bits ^ 0xFFFF_FFFF_FFFF_FFFF).to_bytes(8))
-    return float(number)
-
-
-def encode_value(value: Any) -> bytes:
-    """Encode a property value for an index, preserving order."""
-    if isinstance(value, bool):
-        return b"b1" if value else b"b0"
-    if isinstance(value, int | float):
-        return b"n" + encode_number(value)
-    assert isinstance(value, str)
-    return b"s" + value.encode("utf-8", "surrogatepass")[:INDEXED_BYTES_MAX] + b"\x00"
 
 
 class Keys:
@@ -191,9 +163,20 @@ class Keys:
         self.cursors = content + b"b/"
         self.attempts = content + b"K/"
         self.stagings = content + b"u/"
+        self.origins = content + b"h/"
+        self.unwritten = content + b"layout?"
+        """A key that never exists."""
+
+    def family(self, key: bytes) -> bytes:
+        """The prefix above that a key has, such as ``objects``, or the key itself if it stands alone."""
+        match = _FAMILY.match(key, len(self.prefix))
+        return key[: match.end()] if match else key
 
     def type(self, kind: str, name: str) -> bytes:
-        return self.types + one_of(kind, "a kind", KINDS)[:1].encode() + encode_text(name)
+        return self.types_of(kind) + encode_text(name)
+
+    def types_of(self, kind: str) -> bytes:
+        return self.types + one_of(kind, "a kind", KINDS)[:1].encode()
 
     def object(self, identity: int) -> bytes:
         return self.objects + hexadecimal(identity)
@@ -205,7 +188,7 @@ class Keys:
         return self.past_states_of(identity) + hexadecimal(revision)
 
     def objects_of(self, number: int) -> tuple[bytes, bytes]:
-        return self.object(number << SERIAL_BITS), self.object((number + 1) << SERIAL_BITS)
+        return type_range(self.objects, number)
 
     def name(self, number: int, name: str) -> bytes:
         return self.names + b"%04x/" % number + encode_text(name)
@@ -233,7 +216,15 @@ class Keys:
     def edge(self, kind: EdgeKind, source: int, target: int) -> tuple[bytes, bytes]:
         """The keys of an edge at its source and at its target."""
         there, back = EDGE_CODES[kind]
-        return (self.edges_of(source, there) + hexadecimal(target), self.edges_of(target, back) + hexadecimal(source))
+        return self.edge_at(source, there, target), self.edge_at(target, back, source)
+
+    def edge_at(self, identity: int, code: bytes, other: int) -> bytes:
+        return self.edges_of(identity, code) + hexadecimal(other)
+
+    def edge_code(self, key: bytes) -> bytes:
+        """The code in the key of an edge, or `ALIAS`."""
+        begin = len(self.edges) + 17
+        return key[begin : begin + 2]
 
     def edges_of(self, identity: int, code: bytes = b"") -> bytes:
         """The prefix of a node's edges: all, or those whose code starts with ``code``."""
@@ -256,6 +247,9 @@ class Keys:
     def version(self, asset: int, version: Version) -> bytes:
         return self.version_list(asset) + b"%09d.%09d.%09d" % (version.schema, version.revision, version.patch)
 
+    def parse_version(self, key: bytes) -> Version | None:
+        return Version.parse(key[len(self.versions) + 17 :].decode())
+
     def version_list(self, asset: int) -> bytes:
         """The prefix of an asset's published versions."""
         return self.versions + hexadecimal(asset) + b"/"
@@ -268,6 +262,10 @@ class Keys:
 
     def alias(self, alias: str) -> bytes:
         return self.aliases + encode_text(alias)
+
+    def aliases_starting(self, text: str) -> list[bytes]:
+        """Prefixes that cover the aliases that start with a text, and all aliases that are hashed."""
+        return [self.aliases + b"=" + text.encode()[:PLAIN_BYTES_MAX], self.aliases + b"#"]
 
     def tombstone(self, identity: int) -> bytes:
         """Marks an object as purged."""
@@ -284,6 +282,32 @@ class Keys:
     def deletion(self, identity: int) -> bytes:
         """Marks a deleted object whose related keys may still exist."""
         return self.deletions + hexadecimal(identity)
+
+    def registration(self, path: FilePath) -> bytes:
+        return self.registrations + path.group + hash_path(path.inner)
+
+    def release(self, path: FilePath) -> bytes:
+        return self.releases + path.group + hash_path(path.inner)
+
+    def reference(self, group: bytes, artifact: int) -> bytes:
+        return self.references_of(group) + hexadecimal(artifact)
+
+    def references_of(self, group: bytes) -> bytes:
+        return self.references + group
+
+    def file_records_of(self, group: bytes) -> list[bytes]:
+        """The prefixes of a file group's registrations, releases and references."""
+        return [self.registrations + group, self.releases + group, self.references + group]
+
+    def file_group(self, key: bytes) -> bytes:
+        """The group in the key of a registration, release or reference."""
+        return key[len(self.family(key)) :][:GROUP_BYTES]
+
+    def condemnation(self, group: bytes) -> bytes:
+        return self.condemnations + group
+
+    def pin(self, lease: int) -> bytes:
+        return self.pins + hexadecimal(lease)
 
     def metrics_of(self, owner: int) -> bytes:
         return self.metrics + hexadecimal(owner) + b"/"
@@ -360,6 +384,10 @@ class Keys:
         """The prefix of the processes that have joined a run's attempts with this rank."""
         return self.attempts_of(owner) + b"r" + hexadecimal(rank)
 
+    def rank_claim(self, owner: int, rank: int, attempt: str) -> bytes:
+        """The process that has joined one attempt, by the key of its spool, with this rank."""
+        return self.rank_claims(owner, rank) + attempt.encode()
+
     def staging(self, owner: int) -> bytes:
         """The list of keys that a run has staged for outputs it has not yet published."""
         return self.stagings + hexadecimal(owner)
@@ -375,7 +403,7 @@ class Keys:
 
     def origin(self, source: str, identity: str) -> bytes:
         """Maps an object's id in the source of an import to its id here."""
-        return self.prefix + b"h/" + encode_text(f"{source}:{identity}")
+        return self.origins + encode_text(f"{source}:{identity}")
 
     def upgrade_step(self, name: str) -> bytes:
         """The progress of one step of the upgrade to layout 3."""
@@ -389,6 +417,26 @@ class Keys:
 def window_of(chunk: bytes) -> int:
     """Return the window of a chunk of points, given its key after the metric's prefix."""
     return int(chunk[1:13], 16) - (1 << 48) if chunk.startswith(b"-") else int(chunk[:13], 16)
+
+
+def id_range(prefix: bytes, first: int, last: int) -> tuple[bytes, bytes]:
+    """Return the range of the keys in which an id from ``first`` to before ``last`` follows a prefix."""
+    return prefix + hexadecimal(first), prefix + hexadecimal(last)
+
+
+def type_range(prefix: bytes, number: int) -> tuple[bytes, bytes]:
+    """Like `id_range`, for all ids of a type."""
+    return id_range(prefix, number << SERIAL_BITS, (number + 1) << SERIAL_BITS)
+
+
+def plain_name(key: bytes) -> str:
+    """Return the name or external id that ends a key; empty if it is hashed."""
+    return key.partition(b"/=")[2].decode(errors="replace")
+
+
+def leading_id(prefix: bytes, key: bytes) -> int:
+    """Return the id that follows a prefix in a key."""
+    return int(key[len(prefix) :][:16], 16)
 
 
 def trailing_id(key: bytes) -> int:

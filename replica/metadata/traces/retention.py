@@ -8,17 +8,16 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from replica.client import Range
 from replica.datasets.content.errors import UnsafeName
-from replica.kv.operations import prefix_end
 from replica.metadata.model import now_ms
 from replica.metadata.space.file_storage import StoredDirectory
 from replica.metadata.space.reports import Deletion, Reason, Size
 from replica.metadata.storage.database import reclaiming
-from replica.metadata.storage.keys import hexadecimal
+from replica.metadata.storage.id_scan import distinct_ids
+from replica.metadata.storage.trace_keys import TIME_MS_MAX, position
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.traces.model import TraceRecord
-from replica.metadata.traces.records import TIME_MS_MAX, decode_links, position
+from replica.metadata.traces.records import decode_links
 from replica.metadata.traces.store import TRACES_IN_FLIGHT, TraceStore, map_concurrently
 
 UNCOMMITTED_MS: Final = 3_600_000
@@ -57,14 +56,7 @@ class TraceDeleter:
 
     async def experiments(self) -> list[int]:
         """Return the native ids of the experiments that have traces. Reads one key of each."""
-        prefix, found = self._db.keys.traces, list[int]()
-        while True:
-            first = prefix + hexadecimal(found[-1] + 1 if found else 0)
-            scan = Range(first, prefix_end(prefix), 1, keys_only=True, revision=self._db.newest_revision)
-            (page,) = await self._db.fetch_pages([scan])
-            if not page.items:
-                return found
-            found.append(int(page.items[0].key[len(prefix) :][:16], 16))
+        return [experiment async for experiment, _ in distinct_ids(self._db, self._db.keys.traces)]
 
     async def delete_until(self, experiment: int, time_ms: int = TIME_MS_MAX, limit: int | None = None) -> None:
         """Delete up to ``limit`` traces of an experiment that began at or before a time, oldest first."""

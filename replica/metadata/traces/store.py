@@ -99,7 +99,7 @@ class TraceStore:
                 txn.put(self._keys.trace_root, self.files.roots[0].encode())
             return after, created
 
-        keys = [self.table.id_key(trace_id), self.table.links_key(trace_id), *prefetch]
+        keys = [self.table.keys.id(trace_id), self.table.keys.links(trace_id), *prefetch]
         # A client sends the parts of a trace concurrently. Queueing them is cheaper than their conflicts.
         async with self._locks.setdefault(trace_id, asyncio.Lock()):
             record, created = await self._db.transact(None, build, prefetch=keys)

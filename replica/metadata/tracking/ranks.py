@@ -7,6 +7,7 @@ in the attempt. If another process has claimed it, that attempt is an earlier on
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from typing import Final
 
 from replica.client.errors import Indefinite, Overloaded, StorageFull, Unavailable
@@ -118,21 +119,23 @@ async def join_attempt(backend: Backend, header: Header, *, replay: bool = False
         raise not_started
     if not isinstance(run, Execution):
         raise InvalidValue(f"{run.label} is not an execution")
-    prefix = backend.keys.rank_claims(run.id, rank)
+    prefix, claim_key = backend.keys.rank_claims(run.id, rank), partial(backend.keys.rank_claim, run.id, rank)
 
     async def claim(txn: TransactionBuilder) -> StoredAttempt:
         await txn.require_object(backend.keys, run.id)
-        claims = {item.key[len(prefix) :].decode(): item.value.decode() for item in await txn.get_prefix(prefix)}
+        claims = {item.key: item.value.decode() for item in await txn.get_prefix(prefix)}
         attempts = await read_attempts(backend, run.id, txn.revision)
-        if own := next((stored for stored in attempts if claims.get(stored.key) == header.key), None):
+        if own := next((stored for stored in attempts if claims.get(claim_key(stored.key)) == header.key), None):
             return own
         candidates = attempts
         if not replay and not attempt.launch.unique:
             candidates = attempts[-1:] if run.state in {RUNNING, COMPLETE} else []
         candidates = [stored for stored in candidates if replay or not stored.launch.rank]
-        chosen = _choose(attempt, [stored for stored in candidates if stored.key not in claims], replay=replay)
+        chosen = _choose(
+            attempt, [stored for stored in candidates if claim_key(stored.key) not in claims], replay=replay
+        )
         if chosen is not None and (chosen.fence is not None or replay):
-            txn.put(prefix + chosen.key.encode(), header.key.encode())
+            txn.put(claim_key(chosen.key), header.key.encode())
             return chosen
         if attempts and restarts_since(attempt.launch, attempts[-1].launch) < 0 and not replay:
             raise resumed_elsewhere(run.id)

@@ -72,5 +72,5 @@ async def test_the_sample_is_read_whole_and_matches_its_indexes(tmp_path):
         traces, revision = await open_traces(md.backend, tmp_path), await md.revision()
         assert [trace async for _, trace in traces.read_all(revision)] == [TRACE]
         assert [fault async for fault in record_faults(md.backend.db, revision)] == []
-        (links,) = await store.range(traces.table.links_key("tr-late")).all()
+        (links,) = await store.range(traces.table.keys.links("tr-late")).all()
         assert decode_links(links) == PendingLinks(INFO.runs, 4000)

@@ -16,6 +16,7 @@ from replica.metadata.mlflow.mapping import PROXY
 from replica.metadata.mlflow.traces.assessments import derive_id
 from replica.metadata.mlflow.validation import require, validate_length
 from replica.metadata.model import now_ms
+from replica.metadata.storage.trace_keys import TIME_MS_MAX
 from replica.metadata.traces.files import TraceFiles
 from replica.metadata.traces.model import (
     DEPTH_MAX,
@@ -30,7 +31,6 @@ from replica.metadata.traces.model import (
     is_deeper,
     parse_json,
 )
-from replica.metadata.traces.records import TIME_MS_MAX
 
 Timestamp: TypeAlias = Annotated[datetime, msgspec.Meta(tz=True)]
 Duration: TypeAlias = Annotated[str, msgspec.Meta(pattern=r"^-?[0-9]{1,12}(\.[0-9]{1,9})?s\Z")]

@@ -18,10 +18,10 @@ from replica.metadata.mlflow.models.entities import DatasetFilter, LoggedModel, 
 from replica.metadata.mlflow.models.logged import LoggedModelStore
 from replica.metadata.mlflow.models.mapping import to_logged_info
 from replica.metadata.mlflow.paging import SortKey, paginate, validate_max_results
-from replica.metadata.model import LOGGED_MODEL_TYPE, SERIAL_BITS, Artifact, is_deleted
+from replica.metadata.model import LOGGED_MODEL_TYPE, Artifact, is_deleted
 from replica.metadata.objects.params import read_params
 from replica.metadata.objects.tags import decode_tag
-from replica.metadata.storage.keys import EdgeCode, hexadecimal, trailing_id
+from replica.metadata.storage.keys import EdgeCode, trailing_id, type_range
 
 PAGE_MODELS: Final = 50
 
@@ -115,8 +115,7 @@ class LoggedModelSearch:
         rows: dict[int, _Row] = {}
         for experiment in [each for each in experiments if each is not None and not is_deleted(each)]:
             members = self._db.keys.edges_of(experiment.id, EdgeCode.MEMBERS)
-            first, last = (members + hexadecimal(each << SERIAL_BITS) for each in (number, number + 1))
-            async for page in self._db.scan(first, last, revision, keys_only=True):
+            async for page in self._db.scan(*type_range(members, number), revision, keys_only=True):
                 for each in await self._backend.reader.read_stored([trailing_id(item.key) for item in page], revision):
                     if isinstance(each, Artifact) and not is_deleted(each):
                         rows[each.id] = _Row(each, to_logged_info(each, {}, experiment_id_of(experiment)))

@@ -13,6 +13,7 @@ from replica.metadata.mlflow.listing_cache import count_keys, written_keys, writ
 from replica.metadata.mlflow.models.mapping import ACTIVE_STAGES, STAGE_TAG, stage_of
 from replica.metadata.model import PURGED, Artifact, Asset
 from replica.metadata.objects.tags import decode_tag
+from replica.metadata.storage.index_keys import entry_owner
 from replica.metadata.storage.keys import type_number
 
 
@@ -56,7 +57,7 @@ class StageListing:
             count_keys(self.db, self._index, since),
             count_keys(self.db, self._index, revision),
         )
-        ids.update(int(item.key[-32:-16], 16) for item in tagged)
+        ids.update(entry_owner(item.key) for item in tagged)
         if count != count_before + len(tagged):  # a tag was removed
             ids.update(identity for identity, entry in entries.items() if entry.stage in ACTIVE_STAGES)
         return ids

@@ -159,7 +159,7 @@ class TraceLogger:
             if (await self._runs.locate(run_id, txn.revision))[0] is None:
                 raise missing_run(run_id)
             if record is None:
-                key = self._traces.table.links_key(trace_id)
+                key = self._traces.table.keys.links(trace_id)
                 runs = sorted({run_id, *await _early_links(txn, key)})
                 txn.put(key, msgspec.json.encode(PendingLinks(runs, now_ms())))
             elif run_id not in record.info.runs:
@@ -212,7 +212,7 @@ class TraceLogger:
             self._native_ids.clear()  # another experiment may have its id by now
             raise
         if record is None:
-            key = self._traces.table.links_key(trace_id)
+            key = self._traces.table.keys.links(trace_id)
             if runs := await _early_links(txn, key):
                 txn.delete(key)
             return TraceRecord(experiment, self._identity.id, TraceInfo(trace_id=trace_id, time_ms=time_ms, runs=runs))

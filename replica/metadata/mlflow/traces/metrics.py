@@ -18,8 +18,8 @@ from replica.metadata.mlflow.paging import SortKey, paginate, validate_max_resul
 from replica.metadata.mlflow.traces.conventions import MODEL, PROVIDER, SPAN_COST, TOKEN_COUNTS, is_number, span_field
 from replica.metadata.mlflow.traces.query import GRAMMAR, TIME, TraceFilter
 from replica.metadata.mlflow.traces.search import TraceSearch
+from replica.metadata.storage.trace_keys import TIME_MS_MAX
 from replica.metadata.traces.model import NAME_TAG, SESSION, TOKEN_USAGE, Assessment, Span, parse_json
-from replica.metadata.traces.records import TIME_MS_MAX
 
 ViewType = Literal["TRACES", "SPANS", "ASSESSMENTS"]
 AggregationType = Literal["COUNT", "SUM", "AVG", "PERCENTILE", "MIN", "MAX"]

@@ -24,8 +24,9 @@ from replica.metadata.mlflow.filters import (
     parse_order_by,
 )
 from replica.metadata.mlflow.traces.conventions import is_number, span_field, to_text
+from replica.metadata.storage.trace_keys import TIME_MS_MAX
 from replica.metadata.traces.model import NAME_TAG, SESSION, SOURCE_RUN, Assessment, Span, TraceInfo, parse_json
-from replica.metadata.traces.records import TIME_MS_MAX, is_indexed, term
+from replica.metadata.traces.records import is_indexed, term
 
 TIME: Final = Field(ATTRIBUTE, "timestamp_ms")
 ID: Final = Field(ATTRIBUTE, "request_id")

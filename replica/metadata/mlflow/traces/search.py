@@ -28,16 +28,10 @@ from replica.metadata.mlflow.traces.query import (
     parse_orders,
 )
 from replica.metadata.mlflow.validation import validate_count
+from replica.metadata.storage.trace_keys import TIME_MS_MAX, position
 from replica.metadata.traces.files import merge_spans
 from replica.metadata.traces.model import SESSION, SIZE_STATS, Span, TraceRecord, parse_json
-from replica.metadata.traces.records import (
-    OVERFLOW,
-    PAGE_RECORDS,
-    SESSION_ASSESSED,
-    TIME_MS_MAX,
-    duration_rank,
-    position,
-)
+from replica.metadata.traces.records import OVERFLOW, PAGE_RECORDS, SESSION_ASSESSED
 from replica.metadata.traces.store import TraceStore, map_concurrently, split_by_size
 
 PAGE_TRACES_MAX: Final = 500
@@ -138,11 +132,10 @@ class TraceSearch:
         self, experiments: Mapping[int, str], revision: int, count: int, token: str | None
     ) -> list[TraceRecord]:
         """Return more than ``count`` traces of each experiment from its index of durations, if it has so many."""
+        first = None
         match decode_token(token, len(LONGEST_FIRST)) if token else None:
             case [int() | None as duration_ms, int(time_ms), str(trace_id)]:
-                first = duration_rank(duration_ms) + position(time_ms, trace_id)
-            case _:
-                first = b""
+                first = duration_ms, position(time_ms, trace_id)
         scans = [self._table.scan_longest(experiment, first, revision, count + 2) for experiment in experiments]
         pages = await map_concurrently(lambda scan: anext(scan, list[TraceRecord]()), scans)
         return [record for page in pages for record in page]
