@@ -15,7 +15,7 @@ from replica.console.rendering import redirect
 from replica.metadata import Artifact, Context
 from replica.metadata.mlflow.mapping import experiment_id_of
 from replica.metadata.mlflow.store import MlflowStore
-from replica.metadata.model import EXPERIMENT
+from replica.metadata.model import EXPERIMENT, MODEL_TYPE
 
 Action = Callable[[MlflowStore, int, Mapping[str, str]], Awaitable[object]]
 
@@ -32,51 +32,18 @@ async def apply_action(request: Request) -> Response:
     return redirect(request, referring_path(request))
 
 
-async def _alias(store: MlflowStore, identity: int, fields: Mapping[str, str]) -> None:
-    await store.metadata.alias(fields.get("alias", "").strip(), identity)
-
-
-async def _remove_alias(store: MlflowStore, identity: int, fields: Mapping[str, str]) -> None:
-    await store.metadata.alias(fields.get("alias", ""), None, if_current=identity)
-
-
-async def _archive(store: MlflowStore, identity: int, _fields: Mapping[str, str]) -> None:
-    await store.metadata.archive(identity)
-
-
-async def _unarchive(store: MlflowStore, identity: int, _fields: Mapping[str, str]) -> None:
-    await store.metadata.unarchive(identity)
-
-
-async def _tag(store: MlflowStore, identity: int, fields: Mapping[str, str]) -> None:
-    await store.metadata.tag(identity, {fields.get("name", "").strip(): fields.get("value", "")})
-
-
-async def _remove_tag(store: MlflowStore, identity: int, fields: Mapping[str, str]) -> None:
-    await store.metadata.tag(identity, {fields.get("name", ""): None})
-
-
 async def _note(store: MlflowStore, identity: int, fields: Mapping[str, str]) -> None:
     await store.metadata.tag(
         identity, {note_tag(await store.metadata.tags(identity)): fields.get("text", "").strip() or None}
     )
 
 
-async def _model_version(store: MlflowStore, identity: int) -> tuple[str, str]:
-    """Return the name of a version's model, and its number."""
-    found = await store.metadata.get(identity)
-    if not (isinstance(found, Artifact) and found.type == "synod.model" and found.version and found.name):
-        raise HTTPException(400, "Nothing was changed: this is not a version of a model")
-    return found.name.rpartition("@")[0], found.version
-
-
 async def _model_alias(store: MlflowStore, identity: int, fields: Mapping[str, str]) -> None:
-    name, number = await _model_version(store, identity)
-    await store.registry.models.set_alias(name, fields.get("alias", "").strip().removeprefix("@"), number)
-
-
-async def _stage(store: MlflowStore, identity: int, fields: Mapping[str, str]) -> None:
-    await store.registry.versions.transition(*await _model_version(store, identity), fields.get("stage", ""))
+    found = await store.metadata.get(identity)
+    if not (isinstance(found, Artifact) and found.type == MODEL_TYPE and found.version and found.name):
+        raise HTTPException(400, "Nothing was changed: this is not a version of a model")
+    word = fields.get("alias", "").strip().removeprefix("@")
+    await store.metadata.backend.aliases.set_alias(f"{found.name.rpartition('@')[0]}@{word}", found)
 
 
 async def _restore_experiment(store: MlflowStore, identity: int, _fields: Mapping[str, str]) -> None:
@@ -87,14 +54,14 @@ async def _restore_experiment(store: MlflowStore, identity: int, _fields: Mappin
 
 
 ACTIONS: Final[dict[str, Action]] = {
-    "alias": _alias,
-    "remove-alias": _remove_alias,
+    "alias": lambda store, ref, form: store.metadata.alias(form.get("alias", "").strip(), ref),
+    "remove-alias": lambda store, ref, form: store.metadata.alias(form.get("alias", ""), None, if_current=ref),
     "model-alias": _model_alias,
-    "stage": _stage,
+    "stage": lambda store, ref, form: store.metadata.backend.models.set_stage(ref, form.get("stage", "")),
     "restore-experiment": _restore_experiment,
-    "archive": _archive,
-    "unarchive": _unarchive,
-    "tag": _tag,
-    "remove-tag": _remove_tag,
+    "archive": lambda store, ref, _: store.metadata.archive(ref),
+    "unarchive": lambda store, ref, _: store.metadata.unarchive(ref),
+    "tag": lambda store, ref, form: store.metadata.tag(ref, {form.get("name", "").strip(): form.get("value", "")}),
+    "remove-tag": lambda store, ref, form: store.metadata.tag(ref, {form.get("name", ""): None}),
     "note": _note,
 }

@@ -12,8 +12,17 @@ import msgspec
 
 from replica.metadata import FilterError
 from replica.metadata.mlflow.mapping import end_time_of
-from replica.metadata.mlflow.models.mapping import DESCRIPTION_TAG, DETAILS
-from replica.metadata.model import RUN_TYPE, RUNNING, SPELLING_TAG_PREFIX, AnyObject, Execution, TypeDef, now_ms
+from replica.metadata.model import (
+    DESCRIPTION_TAG,
+    DETAILS_PROPERTY,
+    RUN_TYPE,
+    RUNNING,
+    SPELLING_TAG_PREFIX,
+    AnyObject,
+    Execution,
+    TypeDef,
+    now_ms,
+)
 from replica.metadata.objects.tags import NOTE
 from replica.metadata.query.filters import NAMESPACES, Field
 from replica.metadata.query.plan import NO_RELATED_DATA, RelatedData, field_getter, parse_order
@@ -75,7 +84,7 @@ class Column(msgspec.Struct, frozen=True, kw_only=True):
 
 def is_internal(field: str) -> bool:
     """Return True for bookkeeping that pages show in another form, or not at all."""
-    return field == f"custom.{DETAILS}" or field.startswith(INTERNAL_FIELDS)
+    return field == f"custom.{DETAILS_PROPERTY}" or field.startswith(INTERNAL_FIELDS)
 
 
 def note_tag(tags: Mapping[str, str]) -> str:

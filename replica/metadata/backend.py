@@ -5,6 +5,9 @@ from __future__ import annotations
 from typing import Protocol
 
 from replica.client import AsyncStore
+from replica.metadata.assets.aliases import AliasStore
+from replica.metadata.assets.models import ModelStore
+from replica.metadata.assets.references import Resolver
 from replica.metadata.assets.renaming import AssetRenamer
 from replica.metadata.assets.versions import AssetStore
 from replica.metadata.metrics.conversion import ChunkConverter
@@ -34,7 +37,19 @@ class Backend:
         self.files = self.writer.files
         self.tags = TagStore(db)
         self.assets = AssetStore(db, self.types, self.reader, self.writer)
-        self.renamer = AssetRenamer(db, self.types, self.writer, self.assets)
+        self.resolver = Resolver(db, self.types, self.reader, self.assets)
+        self.aliases = AliasStore(db, self.assets, self.resolver)
+        self.renamer = AssetRenamer(db, self.assets, self.aliases)
+        self.models = ModelStore(
+            db,
+            self.types,
+            self.reader,
+            self.writer,
+            self.tags,
+            assets=self.assets,
+            aliases=self.aliases,
+            renamer=self.renamer,
+        )
         self.summaries = SummaryStore(db)
         self.series = SeriesReader(db, self.summaries.tails)
         self.merger = Merger(db, self.summaries)

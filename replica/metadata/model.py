@@ -43,6 +43,8 @@ FILE_TYPE: Final = RESERVED + "file"
 DATASET_REFERENCE_TYPE: Final = RESERVED + "dataset_reference"
 """The type of the data sets that a run logs as inputs through MLflow's API."""
 
+MODEL_TYPE: Final = RESERVED + "model"
+
 LOGGED_MODEL_TYPE: Final = RESERVED + "logged_model"
 """The type of MLflow's logged models, which need not be registered."""
 
@@ -64,6 +66,12 @@ DELETED_FILTER: Final = f"custom.{DELETED_PROPERTY} IS NOT NULL"
 
 MODEL_STAGE_TAG: Final = RESERVED + "stage"
 """The tag of a model version that is in staging or production."""
+
+DESCRIPTION_TAG: Final = RESERVED + "description"
+"""The tag that describes a model or a version."""
+
+DETAILS_PROPERTY: Final = "mlflow"
+"""The custom property with what MLflow records of a version or a logged model beyond the native fields."""
 
 Bump: TypeAlias = Literal["schema", "revision", "patch"]
 

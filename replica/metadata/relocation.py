@@ -20,8 +20,7 @@ from replica.metadata.assets.stored_files import StorageOptions, map_in_threads,
 from replica.metadata.backend import Backend
 from replica.metadata.errors import InvalidValue
 from replica.metadata.mlflow.mapping import ARTIFACT_URI
-from replica.metadata.mlflow.models.mapping import DETAILS
-from replica.metadata.model import OBJECT_BYTES_MAX, RESERVED, AnyObject, Artifact
+from replica.metadata.model import DETAILS_PROPERTY, OBJECT_BYTES_MAX, RESERVED, AnyObject, Artifact
 from replica.metadata.objects.file_registry import Registration, Release, path_of
 from replica.metadata.storage.addresses import root_uri, split_address
 from replica.metadata.storage.codec import decode_address, decode_object, encode
@@ -31,7 +30,7 @@ from replica.metadata.storage.transaction import TransactionBuilder
 
 BATCH_OBJECTS: Final = 16
 
-_NESTED_URIS: Final = {MANIFEST: ("external_uri",), DETAILS: ("source", "storage_location", "artifact_uri")}
+_NESTED_URIS: Final = {MANIFEST: ("external_uri",), DETAILS_PROPERTY: ("source", "storage_location", "artifact_uri")}
 
 
 class RelocationReport(msgspec.Struct, kw_only=True):

@@ -7,7 +7,9 @@ from typing import TYPE_CHECKING, Any, overload
 
 from replica.client import AsyncStore
 from replica.kv.operations import Simple
+from replica.metadata.assets.aliases import AliasStore
 from replica.metadata.assets.contents import ContentStore
+from replica.metadata.assets.references import Resolver
 from replica.metadata.assets.versions import AssetStore
 from replica.metadata.backend import Backend
 from replica.metadata.bulk_load import Load
@@ -63,7 +65,7 @@ class AsyncMetadata:
         self.store, self.keys = store, db.keys
         self._puts = _Puts(backend.writer.put_object, backend.writer.put_edge)
         self._deleter = backend.deleter
-        self._contents = ContentStore(db, reader, backend.assets, backend.files.identity)
+        self._contents = ContentStore(db, reader, backend.writer, backend.assets, backend.resolver)
         self._changes = ChangeReader(db, types, reader)
         self._maintenance = FileMaintenance(backend)
         self._upgrader = Upgrader(backend)
@@ -127,10 +129,10 @@ class AsyncMetadata:
     package = delegate("backend.assets", AssetStore.package)
     archive = delegate("backend.assets", AssetStore.archive)
     unarchive = delegate("backend.assets", AssetStore.unarchive)
-    alias = delegate("backend.assets", AssetStore.alias)
-    aliases = delegate("backend.assets", AssetStore.aliases)
-    resolve = delegate("backend.assets", AssetStore.resolve)
-    lookup = delegate("backend.assets", AssetStore.lookup)
+    alias = delegate("backend.aliases", AliasStore.alias)
+    aliases = delegate("backend.aliases", AliasStore.aliases)
+    resolve = delegate("backend.resolver", Resolver.resolve)
+    lookup = delegate("backend.resolver", Resolver.lookup)
     assets = delegate("backend.assets", AssetStore.assets)
     asset = delegate("backend.assets", AssetStore.asset)
     versions = delegate("backend.assets", AssetStore.versions)

@@ -155,6 +155,6 @@ def test_every_remaining_file_verifies_and_every_point_is_there_once(tmp_path, s
 
 async def define_types(store):
     backend = Backend(store)
-    await backend.assets.version_type("model")
+    await backend.types.define_built_in("synod.model")
     for name in ("synod.run", "synod.file"):
         await backend.types.define_built_in(name)

@@ -18,7 +18,6 @@ from replica.cli.status import table
 
 if TYPE_CHECKING:
     from replica.metadata import Metadata
-    from replica.metadata.model import AnyObject
 
 VALUE_CHARACTERS_MAX: Final = 40
 
@@ -55,11 +54,6 @@ def extra_exit_statuses() -> dict[type[Exception], int]:
     from replica.metadata import NotFound
 
     return {NotFound: NOT_FOUND}
-
-
-def resolve(metadata: Metadata, ref: str, revision: int) -> AnyObject:
-    """Look up the object that a REF names."""
-    return metadata.lookup(ref, at=revision)
 
 
 def to_builtins(value: Any) -> Any:

@@ -16,7 +16,6 @@ from replica.cli.md.common import (
     open_metadata,
     print_table,
     ref_argument,
-    resolve,
     short,
     store_options,
     time_text,
@@ -122,7 +121,7 @@ def show(*, ref: str, at: int | None, as_json: bool, **connection: Any) -> None:
     """Print an object with its properties, parameters, edges, contexts, aliases and metrics."""
     with open_metadata(as_json=as_json, **connection) as metadata:
         revision = at or metadata.revision()
-        found = resolve(metadata, ref, revision)
+        found = metadata.lookup(ref, at=revision)
         edges = metadata.edges(found, at=revision)
         others = {each: metadata.get(each, at=revision) for edge in edges for each in (edge.source, edge.target)}
         aliases = sorted(metadata.aliases(found, at=revision)) if found.kind == "artifact" else []
@@ -179,7 +178,7 @@ def lineage(
 
     with open_metadata(as_json=as_json, **connection) as metadata:
         revision = at or metadata.revision()
-        root = resolve(metadata, ref, revision)
+        root = metadata.lookup(ref, at=revision)
         found = metadata.lineage(root, direction=direction, hops=hops, stop=stop, at=revision)
         if svg_path is not None:
             drawn = svg(dot(found))
@@ -203,7 +202,7 @@ def history(*, ref: str, limit: int, as_json: bool, **connection: Any) -> None:
     """Print an object's states, newest first, with what changed in each."""
     with open_metadata(as_json=as_json, **connection) as metadata:
         revision = metadata.revision()
-        found = metadata.history(resolve(metadata, ref, revision), limit=limit, at=revision)
+        found = metadata.history(metadata.lookup(ref, at=revision), limit=limit, at=revision)
     if as_json:
         click.echo(json_text(to_builtins(found)))
         return
@@ -246,7 +245,7 @@ def versions(*, name: str | None, at: int | None, as_json: bool, **connection: A
 def audit(*, ref: str | None, since: int, as_json: bool, **connection: Any) -> None:
     """Print the audit log in commit order, for one object or for all."""
     with open_metadata(as_json=as_json, **connection) as metadata:
-        identity = None if ref is None else resolve(metadata, ref, metadata.revision()).id
+        identity = None if ref is None else metadata.lookup(ref).id
         for each in metadata.audit(identity, since=since):
             if as_json:
                 click.echo(json_text(to_builtins(each)))

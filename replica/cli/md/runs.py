@@ -17,7 +17,6 @@ from replica.cli.md.common import (
     open_metadata,
     print_table,
     ref_argument,
-    resolve,
     short,
     store_options,
     time_text,
@@ -106,7 +105,7 @@ def metrics(*, ref: str, name: str | None, plot: bool, at: int | None, as_json: 
     if plot and name is None:
         raise click.UsageError("--plot draws one metric: name it")
     with open_metadata(as_json=as_json, **connection) as metadata:
-        found = resolve(metadata, ref, at or metadata.revision())
+        found = metadata.lookup(ref, at=at)
         summaries = metadata.summaries([found], at=at)[found.id] if name is None else {}
         points = [] if name is None else list(metadata.metric(found, name, at=at))
     if name is None:

@@ -10,7 +10,7 @@ import click
 
 from replica.cli.datasets.progress import progress_reporter
 from replica.cli.exit_status import EXIT_STATUS_HELP
-from replica.cli.md.common import open_metadata, print_table, ref_argument, resolve, store_options, to_builtins
+from replica.cli.md.common import open_metadata, print_table, ref_argument, store_options, to_builtins
 from replica.output import json_text, printable
 
 if TYPE_CHECKING:
@@ -86,7 +86,7 @@ def delete(
     }
     with open_metadata(as_json=as_json, **options) as metadata:
         if source is None:
-            target = resolve(metadata, ref or "", metadata.revision())
+            target = metadata.lookup(ref or "")
             report = metadata.delete(target, dry_run=dry_run, **scope)
             if as_json:
                 click.echo(json_text({"deleted": None if dry_run else target.id, "report": to_builtins(report)}))
@@ -113,7 +113,7 @@ def purge(*, ref: str, keep_files: bool, as_json: bool, **connection: Any) -> No
 
     prefix, policy = connection["prefix"], None if keep_files else default_policy(None)
     with open_metadata(as_json=as_json, **connection) as metadata:
-        target = resolve(metadata, ref, metadata.revision())
+        target = metadata.lookup(ref)
         _, report = metadata.store.call(lambda store: purge_artifact(Backend(store, prefix=prefix), target, policy))
     _print_report(report, as_json=as_json)
 
@@ -127,7 +127,7 @@ def purge(*, ref: str, keep_files: bool, as_json: bool, **connection: Any) -> No
 def prune(*, run: str, keep: int, pattern: str | None, dry_run: bool, as_json: bool, **connection: Any) -> None:
     """Delete all but the last N checkpoints of a run: of each file name, or of those that match --pattern."""
     with open_metadata(as_json=as_json, **connection) as metadata:
-        report = metadata.prune(resolve(metadata, run, metadata.revision()), keep, pattern=pattern, dry_run=dry_run)
+        report = metadata.prune(metadata.lookup(run), keep, pattern=pattern, dry_run=dry_run)
     _print_report(report, as_json=as_json)
 
 

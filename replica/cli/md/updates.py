@@ -12,7 +12,6 @@ from replica.cli.md.common import (
     open_metadata,
     print_table,
     ref_argument,
-    resolve,
     store_options,
     to_builtins,
 )
@@ -36,7 +35,7 @@ def tag(*, ref: str, tags: tuple[str, ...], remove: tuple[str, ...], as_json: bo
             raise click.UsageError(f"a tag is set as NAME=TEXT, not as {printable(each)!r}; use --remove to remove one")
         given[name] = text
     with open_metadata(as_json=as_json, **connection) as metadata:
-        found = resolve(metadata, ref, metadata.revision())
+        found = metadata.lookup(ref)
         if given:
             metadata.tag(found, given)
         now = metadata.tags(found)
@@ -61,7 +60,7 @@ def alias(*, name: str | None, ref: str | None, remove: bool, at: int | None, as
     with open_metadata(as_json=as_json, **connection) as metadata:
         if remove or ref is not None:
             assert name is not None
-            metadata.alias(name, None if ref is None else resolve(metadata, ref, metadata.revision()))
+            metadata.alias(name, None if ref is None else metadata.lookup(ref))
         revision = at or metadata.revision()
         known = {each: target for each, target in metadata.aliases(at=revision).items() if name in {None, each}}
         targets = {each: metadata.get(target, at=revision) for each, target in known.items()}
@@ -88,7 +87,7 @@ def _print_state(found: AnyObject, *, as_json: bool) -> None:
 def publish(*, ref: str, bump: Any, as_json: bool, **connection: Any) -> None:
     """Give a draft its version number and make it immutable. `synod md versions NAME` lists drafts."""
     with open_metadata(as_json=as_json, **connection) as metadata:
-        found = metadata.publish(resolve(metadata, ref, metadata.revision()), bump=bump)
+        found = metadata.publish(metadata.lookup(ref), bump=bump)
     _print_state(found, as_json=as_json)
 
 
@@ -99,6 +98,6 @@ def publish(*, ref: str, bump: Any, as_json: bool, **connection: Any) -> None:
 def archive(*, ref: str, undo: bool, as_json: bool, **connection: Any) -> None:
     """Archive an artifact or a version. Existing references to it stay valid."""
     with open_metadata(as_json=as_json, **connection) as metadata:
-        target = resolve(metadata, ref, metadata.revision())
+        target = metadata.lookup(ref)
         found = metadata.unarchive(target) if undo else metadata.archive(target)
     _print_state(found, as_json=as_json)

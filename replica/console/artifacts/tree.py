@@ -16,9 +16,9 @@ from replica.client import KeyValue
 from replica.console.artifacts.root import ArtifactRoot, Entry, check_path, join
 from replica.metadata import Artifact
 from replica.metadata.backend import Backend
-from replica.metadata.mlflow.listing_cache import ListingCache, written_objects
 from replica.metadata.model import FILE_TYPE
 from replica.metadata.storage.keys import EdgeCode, trailing_id, type_range
+from replica.metadata.storage.listing_cache import ListingCache, written_objects
 
 
 class Mount(NamedTuple):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
 from typing import Final
 
 import msgspec
@@ -14,11 +13,11 @@ from replica.console.columns import SYSTEM_METRICS, SYSTEM_TAGS
 from replica.console.pages.query_params import integer_param
 from replica.console.related import read_summaries
 from replica.console.rendering import render_page
-from replica.metadata import Artifact, Asset, AsyncMetadata, Execution, NotFound, UnknownType
-from replica.metadata.mlflow.models.mapping import DESCRIPTION_TAG, STAGE_TAG, stage_of, visible_tags
-from replica.metadata.mlflow.models.reader import is_registered
-from replica.metadata.model import PURGED, REGISTERED_MODEL_TYPE
-from replica.metadata.storage.keys import ALIAS, EDGE_CODES
+from replica.metadata import Artifact, Asset, AsyncMetadata, Execution, NotFound
+from replica.metadata.assets.models import ModelHead, is_registered
+from replica.metadata.assets.stages import stage_of
+from replica.metadata.model import DESCRIPTION_TAG, MODEL_STAGE_TAG, PURGED
+from replica.metadata.storage.keys import EdgeCode
 
 PER_PAGE: Final = 50
 
@@ -49,17 +48,15 @@ async def models(request: Request) -> Response:
         if is_registered(each) and search.strip().casefold() in each.name.casefold()
     ]
 
-    async def row(asset: Asset) -> tuple[Asset, str, list[ModelVersion]]:
-        tags, versions = await asyncio.gather(
-            _model_tags(metadata, asset, revision), _versions(metadata, asset, revision)
-        )
-        return asset, tags.get(DESCRIPTION_TAG, ""), versions
+    async def row(head: ModelHead) -> tuple[Asset, str, list[ModelVersion]]:
+        return head.asset, head.tags.get(DESCRIPTION_TAG, ""), await _versions(metadata, head.asset, revision)
 
+    heads = await metadata.backend.models.heads(assets[skipped : skipped + PER_PAGE], revision)
     return render_page(
         request,
         "models.html",
         title="Models",
-        rows=await asyncio.gather(*map(row, assets[skipped : skipped + PER_PAGE])),
+        rows=await asyncio.gather(*map(row, heads)),
         search=search,
         skipped=skipped,
         total=len(assets),
@@ -80,7 +77,9 @@ async def _render_model(request: Request, name: str) -> Response:
     asset = await metadata.asset(name, at=revision)
     if asset.kind != "model":
         raise NotFound(f"{name!r} is a {asset.kind}, not a model")
-    tags, versions = await asyncio.gather(_model_tags(metadata, asset, revision), _versions(metadata, asset, revision))
+    (head,), versions = await asyncio.gather(
+        metadata.backend.models.heads([asset], revision), _versions(metadata, asset, revision)
+    )
     listed = versions[skipped : skipped + PER_PAGE]
     runs = await asyncio.gather(*(_producer(metadata, each.artifact, revision) for each in listed))
     summaries = await read_summaries(metadata, list({run.id: None for run in runs if run}), revision)
@@ -90,8 +89,8 @@ async def _render_model(request: Request, name: str) -> Response:
         "model.html",
         title=asset.name,
         asset=asset,
-        description=tags.pop(DESCRIPTION_TAG, ""),
-        tags={each.key: each.value for each in visible_tags(tags) if not each.key.startswith(SYSTEM_TAGS)},
+        description=head.tags.pop(DESCRIPTION_TAG, ""),
+        tags={tag: text for tag, text in head.tags.items() if not tag.startswith(SYSTEM_TAGS)},
         rows=[(each, run, summaries[run.id] if run else {}) for each, run in zip(listed, runs, strict=True)],
         metrics=list(metrics)[:METRICS_MAX],
         more_metrics=max(0, len(metrics) - METRICS_MAX),
@@ -102,36 +101,27 @@ async def _render_model(request: Request, name: str) -> Response:
     )
 
 
-async def _model_tags(metadata: AsyncMetadata, asset: Asset, revision: int) -> dict[str, str]:
-    try:
-        return await metadata.tags(await metadata.by_name(REGISTERED_MODEL_TYPE, asset.name, at=revision), at=revision)
-    except (NotFound, UnknownType):
-        return {}  # the model was only logged natively
-
-
 async def _versions(metadata: AsyncMetadata, asset: Asset, revision: int) -> list[ModelVersion]:
     """Return the versions that are not deleted, newest first."""
-    artifacts: Sequence[Artifact] = await metadata.versions(asset.name, at=revision)
-    artifacts = [each for each in reversed(artifacts) if each.state != PURGED]
+    artifacts = [each for each in await metadata.backend.assets.versions_of(asset.id, revision) if each.state != PURGED]
+    ids = [each.id for each in artifacts]
     tags, aliases = await asyncio.gather(
-        metadata.tags_at([each.id for each in artifacts], revision),
-        metadata.fetch_behind([metadata.keys.edges_of(each.id, ALIAS) for each in artifacts], revision),
+        metadata.tags_at(ids, revision), metadata.backend.aliases.pointing_at(ids, revision)
     )
+    named: dict[int, dict[str, str]] = {}
+    for alias, target in aliases.items():
+        named.setdefault(target, {})[alias] = alias[len(asset.name) :] if alias.startswith(f"{asset.name}@") else alias
     return [
         ModelVersion(
             artifact=each,
-            stage=stage_of(each, tags[each.id].get(STAGE_TAG)),
+            stage=stage_of(each, tags[each.id].get(MODEL_STAGE_TAG)),
             description=tags[each.id].get(DESCRIPTION_TAG, ""),
-            aliases={(name := item.value.decode()): _short_alias(asset, name) for item in items},
+            aliases=named.get(each.id, {}),
         )
-        for each, items in zip(artifacts, aliases, strict=True)
+        for each in reversed(artifacts)
     ]
 
 
-def _short_alias(asset: Asset, alias: str) -> str:
-    return alias.removeprefix(asset.name) if alias.startswith(f"{asset.name}@") else alias
-
-
 async def _producer(metadata: AsyncMetadata, version: Artifact, revision: int) -> Execution | None:
-    runs = await metadata.backend.reader.neighbours(version, EDGE_CODES["output"][1], revision, Execution)
+    runs = await metadata.backend.reader.neighbours(version, EdgeCode.PRODUCERS, revision, Execution)
     return runs[0] if runs else None

@@ -10,13 +10,14 @@ from typing import TYPE_CHECKING, Any
 
 from replica.extras import extra
 from replica.metadata.arguments import as_text, id_of
+from replica.metadata.assets.references import Resolver
 from replica.metadata.assets.versions import AssetStore
 from replica.metadata.errors import InvalidValue
-from replica.metadata.model import AnyObject, Artifact, AssetKind, Ref
+from replica.metadata.model import Artifact, AssetKind, Ref
 from replica.metadata.objects.reader import ObjectReader
+from replica.metadata.objects.writer import ObjectWriter
 from replica.metadata.storage.database import Database
 from replica.metadata.storage.file_paths import upload_directory
-from replica.metadata.storage.identity import StoreIdentity
 from replica.metadata.storage.keys import EdgeCode
 
 if TYPE_CHECKING:
@@ -26,11 +27,13 @@ if TYPE_CHECKING:
 class ContentStore:
     """Connects versions with their files."""
 
-    def __init__(self, db: Database, reader: ObjectReader, assets: AssetStore, identity: StoreIdentity) -> None:
+    def __init__(
+        self, db: Database, reader: ObjectReader, writer: ObjectWriter, assets: AssetStore, resolver: Resolver
+    ) -> None:
         self._db = db
-        self._reader = reader
+        self._reader, self._writer = reader, writer
         self._assets = assets
-        self._identity = identity
+        self._resolver = resolver
 
     async def open(
         self, ref: str | Ref, *, at: int | None, cache: Cache | None, storage_options: Mapping[str, Any] | None
@@ -40,11 +43,9 @@ class ContentStore:
         from replica.datasets.content import Data
 
         revision = await self._db.at(at)
-        found: AnyObject
-        if isinstance(ref, str):
-            found = await self._assets.resolve(ref, at=revision)
-        else:
-            found = await self._reader.get(ref, at=revision)
+        found = await (
+            self._resolver.resolve(ref, at=revision) if isinstance(ref, str) else self._reader.get(ref, at=revision)
+        )
         if not isinstance(found, Artifact):
             raise InvalidValue(f"{found.label} is not an artifact, so it has no data")
         is_package = found.type == "synod.package"
@@ -96,10 +97,10 @@ class ContentStore:
             from replica.datasets.content.sources import default_location
 
         parts = [id_of(each) for each in of]
-        revision, store = await asyncio.gather(self._db.at(None), self._identity.ensure())
+        revision, store = await asyncio.gather(self._db.at(None), self._writer.files.identity.ensure())
         if managed := not as_text("uri", uri) and not isinstance(data, str | os.PathLike):
             uri = f"{default_location()}{upload_directory(store, 'data', f'd-{uuid.uuid4().hex}')}/"
-        known = [each for each in await self._reader.objects_at(parts, revision) if isinstance(each, Artifact)]
+        known = await self._assets.artifacts(parts, revision)
         columns = key_of(known if kind in {"annotation", "split"} else [], key)
         location, found, manifest = await asyncio.to_thread(
             write, data, name, uri=uri, key=columns, options=options, storage_options=storage_options

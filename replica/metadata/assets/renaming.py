@@ -15,12 +15,11 @@ import msgspec
 
 from replica.client.ranges import successor
 from replica.kv.operations import prefix_end
+from replica.metadata.assets.aliases import AliasStore
 from replica.metadata.assets.versions import AssetStore
 from replica.metadata.errors import AlreadyExists
-from replica.metadata.model import ARCHIVED, PURGED, Artifact, Asset, now_ms
-from replica.metadata.objects.types import TypeCatalog
-from replica.metadata.objects.writer import ObjectWriter
-from replica.metadata.storage.codec import decode_object, encode
+from replica.metadata.model import ARCHIVED, PURGED, Asset
+from replica.metadata.storage.codec import encode
 from replica.metadata.storage.database import Database
 from replica.metadata.storage.keys import trailing_id
 from replica.metadata.storage.transaction import TransactionBuilder
@@ -30,6 +29,11 @@ RETIRED: Final = re.compile(r"~deleted-[0-9]+\Z")
 
 ALIASES_PER_STEP: Final = 16
 VERSIONS_PER_STEP: Final = 8
+
+
+def retired_name(asset: Asset) -> str:
+    """Return the name to which an asset is renamed to delete it."""
+    return f"{asset.name[:200]}~deleted-{asset.id}"
 
 
 class _Progress(msgspec.Struct, frozen=True):
@@ -43,11 +47,10 @@ class _Progress(msgspec.Struct, frozen=True):
 class AssetRenamer:
     """Renames and retires assets."""
 
-    def __init__(self, db: Database, types: TypeCatalog, writer: ObjectWriter, assets: AssetStore) -> None:
+    def __init__(self, db: Database, assets: AssetStore, aliases: AliasStore) -> None:
         self._db, self._keys = db, db.keys
-        self._types = types
-        self._writer = writer
         self._assets = assets
+        self._aliases = aliases
 
     async def rename(self, txn: TransactionBuilder, asset: Asset, name: str) -> Asset:
         """Add a rename to a transaction that has read the asset. Call `finish` before and after the transaction.
@@ -65,10 +68,6 @@ class AssetRenamer:
             raise AlreadyExists(f"{asset.name!r} is still being renamed by another client")
         await self._step(txn, renamed, _Progress(asset.name))
         return renamed
-
-    async def retire(self, txn: TransactionBuilder, asset: Asset) -> Asset:
-        """Like `rename`, but free the name, remove the aliases and purge the versions that nothing refers to."""
-        return await self.rename(txn, asset, f"{asset.name[:200]}~deleted-{asset.id}")
 
     async def finish(self) -> None:
         """Finish all renames that are under way, or that dead processes left incomplete."""
@@ -88,11 +87,11 @@ class AssetRenamer:
     async def _step(self, txn: TransactionBuilder, asset: Asset, progress: _Progress) -> None:
         """Rename the next aliases and versions, and write or remove the marker."""
         retired = RETIRED.search(asset.name) is not None
-        aliases = list((await self._assets.aliases_of(asset.id, progress.old_name, txn.revision)).items())
+        aliases = list((await self._aliases.aliases_of(asset.id, progress.old_name, txn.revision)).items())
         for word, target in aliases[:ALIASES_PER_STEP]:
-            await self._assets.write_alias(txn, f"{progress.old_name}@{word}", None)
+            await self._aliases.write_alias(txn, f"{progress.old_name}@{word}", None)
             if not retired:
-                await self._assets.write_alias(txn, f"{asset.name}@{word}", target)
+                await self._aliases.write_alias(txn, f"{asset.name}@{word}", target)
         # A version can be purged only once its aliases are gone.
         done = False
         if not (retired and aliases):
@@ -111,20 +110,11 @@ class AssetRenamer:
             txn.put(self._keys.renaming(asset.id), encode(progress))
 
     async def _rename_version(self, txn: TransactionBuilder, asset: Asset, identity: int, *, purge: bool) -> None:
-        item = await txn.get(self._keys.object(identity))
-        assert item is not None
-        before = decode_object(item)
-        assert isinstance(before, Artifact)
-        typedef = await self._types.type_in(txn, "artifact", before.type)
+        before = await self._assets.read_artifact(txn, identity)
         name = f"{asset.name}@{before.version}"
-        after = msgspec.structs.replace(before, name=name, update_time_ms=now_ms(), revision=0)
-        if before.name != name:
-            txn.delete(self._keys.name(typedef.number, before.name or ""))
-            await self._writer.claim_name(txn, typedef, name, identity)
-        if purge and before.state != PURGED:
-            if await self._assets.references(txn, identity):
-                after = msgspec.structs.replace(after, state=ARCHIVED)
-            else:
-                after = msgspec.structs.replace(after, state=PURGED, uri="", properties={}, custom={})
-                txn.put(self._keys.tombstone(identity))
-        self._writer.write(txn, typedef, before, after)
+        if not purge or before.state == PURGED:
+            await self._assets.rewrite(txn, before, name=name)
+        elif await self._assets.references(txn, identity):
+            await self._assets.rewrite(txn, before, name=name, state=ARCHIVED)
+        else:
+            await self._assets.write_purge(txn, before, name=name)

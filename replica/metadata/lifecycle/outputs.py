@@ -15,7 +15,6 @@ from replica.metadata.objects import staging
 from replica.metadata.objects.writer import new_object
 from replica.metadata.properties import validate_json
 from replica.metadata.storage.codec import encode, encode_object, index_entries
-from replica.metadata.storage.keys import EdgeCode
 from replica.metadata.storage.transaction import OPERATIONS_MAX, TransactionBuilder
 
 OUTPUTS_MAX: Final = 200
@@ -148,30 +147,15 @@ class Publication:
         if not self._outputs:
             return []
         self._serials = self._serials or [await backend.db.serial() for _ in self._outputs]
-        contexts = await contexts_of(backend, txn, self._run)
-        found = []
+        found, roles = [], {}
         for output, serial in zip(self._outputs, self._serials, strict=True):
             typedef = await backend.types.type_in(txn, "artifact", output.arguments["type"])
             created = new_object(Artifact, typedef, serial, **_fields(output.arguments))
             await backend.writer.create(txn, typedef, created)
-            await link_output(backend, txn, self._run, created.id, role=output.role, contexts=contexts)
+            roles[created.id] = output.role
             found.append(created)
+        await backend.writer.link_outputs(txn, self._run, roles)
         return found
-
-
-async def contexts_of(backend: Backend, txn: TransactionBuilder, run: int) -> list[int]:
-    """Return the ids of the contexts that a run belongs to."""
-    await txn.prefetch([backend.keys.object(run)])  # a blind attempt has no revision yet
-    return await backend.db.read_ids(backend.keys.edges_of(run, EdgeCode.CONTEXTS), txn.revision)
-
-
-async def link_output(
-    backend: Backend, txn: TransactionBuilder, run: int, created: int, *, role: str, contexts: Sequence[int]
-) -> None:
-    """Link a new artifact to the run that produced it, and to the run's contexts."""
-    await backend.writer.link(txn, "output", run, created, role)
-    for context in contexts:
-        await backend.writer.link(txn, "member", created, context)
 
 
 def _fields(arguments: dict[str, Any]) -> dict[str, Any]:

@@ -21,8 +21,6 @@ from replica.metadata.storage.file_paths import PARENTS, STORES, enclosing_paths
 from replica.metadata.storage.keys import LAYOUT_3
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.store import AsyncMetadata
-from replica.metadata.tracking.records import LoggedFile
-from replica.metadata.tracking.registry import register_file
 
 
 async def require_write_access(metadata: AsyncMetadata) -> int:
@@ -91,7 +89,6 @@ async def record_upload(
     """Record a file as an output of a run. Uploading the same name again updates the same artifact."""
     backend = metadata.backend
     external_id = upload_id(run, name, uri)
-    record = LoggedFile(name, external_id, uri=uri, digest=digest)
 
     async def build(txn: TransactionBuilder) -> None:
         await backend.files.require_available(txn, uri)
@@ -100,7 +97,7 @@ async def record_upload(
             await txn.require_present(backend.keys.registration(path), lambda: removed)
             txn.delete(backend.keys.release(path))
         if (external := await txn.get(backend.keys.external(external_id))) is None:
-            await register_file(backend, txn, run, record)
+            await backend.models.write_output(txn, run, name, None, uri=uri, digest=digest, external_id=external_id)
             return
         before = await backend.writer.read_for_update(txn, int(external.value))
         if not isinstance(before, Artifact) or before.state != LIVE:

@@ -12,6 +12,7 @@ from replica.client import KeyValue
 from replica.metadata.arguments import as_dict, as_text, as_tuple, one_of
 from replica.metadata.errors import InvalidValue, TypeConflict, UnknownType, missing_object
 from replica.metadata.model import (
+    ASSET_KINDS,
     BESTS,
     DATASET_REFERENCE_TYPE,
     EXPERIMENT,
@@ -55,6 +56,7 @@ _BUILT_IN: Final[dict[str, tuple[Kind, dict[str, type], str]]] = {
     DATASET_REFERENCE_TYPE: ("artifact", {}, "a data set that a run logged as an input through MLflow's API"),
     LOGGED_MODEL_TYPE: ("artifact", {}, "a model that was logged through MLflow's API"),
     REGISTERED_MODEL_TYPE: ("context", {}, "the description and tags of a registered model"),
+    **{RESERVED + kind: ("artifact", {}, f"versions of a {kind}") for kind in ASSET_KINDS},
 }
 
 

@@ -243,6 +243,15 @@ class ObjectWriter:
         for key in self._keys.edge(kind, source, target):
             txn.put(key, role.encode())
 
+    async def link_outputs(self, txn: TransactionBuilder, run: int, roles: Mapping[int, str]) -> None:
+        """Link new artifacts to the run that produced them, and to the run's contexts."""
+        await txn.prefetch([self._keys.object(run)])  # a blind attempt has no revision yet
+        contexts = await self._db.read_ids(self._keys.edges_of(run, EdgeCode.CONTEXTS), txn.revision)
+        for created, role in roles.items():
+            await self.link(txn, "output", run, created, role)
+            for context in contexts:
+                await self.link(txn, "member", created, context)
+
 
 def _already_exists(text: str) -> Callable[[KeyValue | None], NotCommitted]:
     def make(item: KeyValue | None) -> NotCommitted:

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from fnmatch import fnmatchcase
 
-from replica.metadata.model import FILE_TYPE, PURGED, Artifact
-from replica.metadata.space.planner import MODEL_TYPE
+from replica.metadata.model import FILE_TYPE, MODEL_TYPE, PURGED, Artifact
 from replica.metadata.storage.file_paths import enclosing_paths
 
 

@@ -22,6 +22,7 @@ from replica.metadata.model import (
     DELETED_PROPERTY,
     EXPERIMENT,
     LOGGED_MODEL_TYPE,
+    MODEL_TYPE,
     RUNNING,
     AnyObject,
     Artifact,
@@ -35,7 +36,7 @@ from replica.metadata.space.collector import GROUPS_IN_FLIGHT, FileCollector, Po
 from replica.metadata.space.deleter import default_policy, validate_retention
 from replica.metadata.space.executor import PlanExecutor, Selector
 from replica.metadata.space.garbage import Garbage
-from replica.metadata.space.planner import MODEL_TYPE, Scope
+from replica.metadata.space.planner import Scope
 from replica.metadata.space.reports import Deletion, Progress, ignore_progress
 from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.database import reclaiming

@@ -20,9 +20,9 @@ from replica.metadata.model import (
     FILE_TYPE,
     LOGGED_MODEL_TYPE,
     MODEL_STAGE_TAG,
+    MODEL_TYPE,
     PUBLISHED,
     PURGED,
-    RESERVED,
     RUNNING,
     AnyObject,
     Artifact,
@@ -37,7 +37,6 @@ from replica.metadata.storage.trace_keys import TraceKeys
 
 Keep: TypeAlias = Literal["nothing", "used", "models"]
 
-MODEL_TYPE: Final = RESERVED + "model"
 _LOGGED_TYPES: Final = frozenset({FILE_TYPE, MODEL_TYPE, LOGGED_MODEL_TYPE})
 _EXPERIMENT_TYPES: Final = frozenset({FILE_TYPE, LOGGED_MODEL_TYPE, DATASET_REFERENCE_TYPE})
 

@@ -13,12 +13,11 @@ import msgspec
 from replica.client import KeyValue
 from replica.metadata.arguments import as_int
 from replica.metadata.backend import Backend
-from replica.metadata.model import EXPERIMENT, FILE_TYPE, LOGGED_MODEL_TYPE, Artifact, Execution
+from replica.metadata.model import EXPERIMENT, FILE_TYPE, LOGGED_MODEL_TYPE, MODEL_TYPE, Artifact, Execution
 from replica.metadata.objects.file_registry import MANIFEST, path_of
 from replica.metadata.space.checkpoints import superseded
 from replica.metadata.space.collector import ERRORS_MAX, GROUPS_IN_FLIGHT
 from replica.metadata.space.gc import GarbageCollector
-from replica.metadata.space.planner import MODEL_TYPE
 from replica.metadata.space.reports import ObjectUsage, Size, Usage
 from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.file_paths import FilePath, enclosing_paths

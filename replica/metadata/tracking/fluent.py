@@ -21,7 +21,6 @@ from replica.metadata.model import RUN_TYPE, Artifact, Ref, now_ms
 from replica.metadata.objects.tags import validate_tags
 from replica.metadata.properties import validate_name
 from replica.metadata.storage.database import PREFIX
-from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.sync import Metadata
 from replica.metadata.tracking.connections import CONNECTIONS
@@ -31,7 +30,6 @@ from replica.metadata.tracking.manager import TTL_S, run_config
 from replica.metadata.tracking.provenance import provenance
 from replica.metadata.tracking.ranks import RANK_TAG
 from replica.metadata.tracking.recorder import validate_params
-from replica.metadata.tracking.registry import model_aliases
 from replica.metadata.tracking.run import Run
 from replica.metadata.tracking.settings import LOCAL_URL, local_store, logger
 from replica.metadata.tracking.shutdown import survive_exit
@@ -271,31 +269,10 @@ def set_alias(
         NotFound: there is no such version.
         InvalidValue: the alias is not ``MODEL@WORD``, or the version is of another model.
     """
-    model, _, word = as_text("an alias", alias).rpartition("@")
-    if not model:
-        raise InvalidValue(
-            f"an alias must begin with its model's name, as in 'classifier@production'; {alias!r} does not"
-        )
-    model_aliases(model, word)
-    if not isinstance(version, Artifact):
-        numbered = not isinstance(version, str) or version.isdecimal()
-        version = f"{model}@{version}" if numbered else str(version)
-
-    async def move(store: AsyncStore) -> Artifact:
-        backend = Backend(store, prefix=prefix)
-
-        async def build(txn: TransactionBuilder) -> Artifact:
-            target = (
-                version if isinstance(version, Artifact) else await backend.assets.resolve(version, at=txn.revision)
-            )
-            if (target.name or "").rpartition("@")[0] != model:
-                raise InvalidValue(f"{target.label} is not a version of {model!r}")
-            await backend.assets.move_alias(txn, alias, target.id)
-            return target
-
-        return await backend.db.transact("alias", build, prefetch=[backend.keys.alias(alias)])
-
-    return _with_connection(endpoints, lambda store: store.call(move))
+    return _with_connection(
+        endpoints,
+        lambda store: store.call(lambda inner: Backend(inner, prefix=prefix).aliases.set_alias(alias, version)),
+    )
 
 
 def find_artifact(metadata: Metadata, ref: str | Ref, name: str | None) -> Artifact:

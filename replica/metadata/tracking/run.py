@@ -16,6 +16,7 @@ import msgspec
 from replica.client import AsyncStore
 from replica.client.errors import Indefinite, Overloaded, StorageFull, SynodError, Unavailable
 from replica.metadata.arguments import as_dict, as_text, id_of, path_to_text, storable_text
+from replica.metadata.assets.aliases import model_aliases
 from replica.metadata.backend import Backend, BackendOwner
 from replica.metadata.errors import InvalidValue, NotFound, WrongState
 from replica.metadata.lifecycle.attempts import AttemptStarter
@@ -44,7 +45,6 @@ from replica.metadata.tracking.ranks import is_worker, wait_to_join
 from replica.metadata.tracking.recorder import Recorder, RunConfig, validate_params
 from replica.metadata.tracking.records import Input
 from replica.metadata.tracking.recovery import recover_before_resume
-from replica.metadata.tracking.registry import model_aliases
 from replica.metadata.tracking.settings import logger
 from replica.metadata.tracking.signals import SIGTERM, raised_by_handler
 from replica.metadata.tracking.system_metrics import SystemMonitor

@@ -25,7 +25,7 @@ from replica.metadata.lifecycle.outputs import Publication
 from replica.metadata.lifecycle.records import End, Header
 from replica.metadata.lifecycle.states import is_unfinished, lease_ended, require_owned_run, run_keys, write_state
 from replica.metadata.metrics.rows import pack_rows
-from replica.metadata.model import COMPLETE, FAILED, FILE_TYPE, RUN_TYPE, AnyObject, Artifact, Execution
+from replica.metadata.model import COMPLETE, FAILED, FILE_TYPE, MODEL_TYPE, RUN_TYPE, AnyObject, Artifact, Execution
 from replica.metadata.objects import staging
 from replica.metadata.objects.params import write_params
 from replica.metadata.objects.tags import decode_tag
@@ -45,7 +45,6 @@ from replica.metadata.tracking.files import UnusableSource, UploadFailed, store_
 from replica.metadata.tracking.heartbeat import Heartbeat
 from replica.metadata.tracking.ranks import join_attempt
 from replica.metadata.tracking.records import Cursor, Input, LoggedFile, Params, Points, Record, Tags
-from replica.metadata.tracking.registry import register_file
 from replica.metadata.tracking.settings import LOCAL_ANSWER_TIMEOUT_S, LOCAL_URL, logger
 from replica.metadata.tracking.spool import Batch, Log
 from replica.platforms import now
@@ -380,8 +379,11 @@ class Uploader:
         backend, run = self.backend, self.header.id
         if isinstance(record, LoggedFile):
             stored = await self.store_copy(log, record)
-            await (backend.assets.version_type("model") if record.model else backend.types.define_built_in(FILE_TYPE))
-            return "log model" if record.model else "log artifact", lambda txn: register_file(backend, txn, run, stored)
+            await backend.types.define_built_in(MODEL_TYPE if record.model else FILE_TYPE)
+            backend.writer.add_root(stored.location)
+            fields = {name: getattr(stored, name) for name in ("uri", "digest", "external_id", "properties")}
+            action, aliases = ("log model", stored.aliases) if stored.model else ("log artifact", None)
+            return action, lambda txn: backend.models.write_output(txn, run, stored.name, aliases, **fields)
 
         async def write(txn: TransactionBuilder) -> None:
             match record:
@@ -392,7 +394,7 @@ class Uploader:
                         before = decode_tag(await txn.get(backend.keys.tag(run, name)))
                         backend.tags.write_tag(txn, run, name, before, value)
                 case Input(ref, role):
-                    used = ref if isinstance(ref, int) else (await backend.assets.resolve(ref, at=txn.revision)).id
+                    used = ref if isinstance(ref, int) else (await backend.resolver.resolve(ref, at=txn.revision)).id
                     await backend.types.expect_kind(used, "artifact")
                     await backend.writer.link(txn, "input", used, run, role)
             txn.touched[run] = None

@@ -231,8 +231,6 @@ class _Importer:
         fresh = [self._in_own_asset(each) for each in batch if each.id not in known]
         for record in fresh:
             await self._metadata.backend.types.define_built_in(record.type)
-            if record.asset:
-                await self._metadata.backend.assets.version_type(self._assets[record.asset])
         try:
             if fresh:
                 await self._create_batch(fresh)

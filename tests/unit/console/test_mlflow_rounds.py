@@ -9,10 +9,11 @@ import pytest
 
 from replica.client import connect_async
 from replica.metadata import AsyncMetadata
+from replica.metadata.assets.stages import STAGES
 from replica.metadata.check import check
 from replica.metadata.mlflow import MlflowStore
 from replica.metadata.mlflow.files import record_upload
-from replica.metadata.mlflow.models.mapping import STAGE_TAG, STAGES
+from replica.metadata.model import MODEL_STAGE_TAG
 from replica.metadata.transfer.mlflow.job import ImportJob
 from tests.support.mlflow_routes import (
     OLD_TAGS,
@@ -228,9 +229,9 @@ async def test_a_read_that_a_later_one_overtakes_does_not_reload_a_listing(site)
     reader = MlflowStore(AsyncMetadata(site.meter.attach(twin(site.md.store))), str(site.root)).registry.reader
     await reader.latest_versions("a")
     version = await site.md.resolve("a@5")
-    await site.md.tag(version, {STAGE_TAG: "Staging"})
+    await site.md.tag(version, {MODEL_STAGE_TAG: "Staging"})
     overtaken = await site.md.revision()
-    await site.md.tag(version, {STAGE_TAG: None})
+    await site.md.tag(version, {MODEL_STAGE_TAG: None})
     assert await reader.latest_versions("a", ["Staging"]) == []
     with site.meter.measure() as cost:
         (staged,) = await reader.latest_versions("a", ["Staging"], at=overtaken)
@@ -252,7 +253,7 @@ async def test_cached_stages_follow_both_apis_and_compaction(site):
         elif step % 15 == 7:
             await registry.versions.create("a", "s3://bucket/model")
         elif step % 4:
-            await site.md.tag(version, {STAGE_TAG: rng.choice([None, "Staging", "Production"])})
+            await site.md.tag(version, {MODEL_STAGE_TAG: rng.choice([None, "Staging", "Production"])})
         else:
             await registry.versions.transition("a", version.version, rng.choice(STAGES))
         if step % 20 == 14:
@@ -269,7 +270,7 @@ async def test_a_transition_compares_cached_stages(site):
     for _ in range(8):
         await site.mlflow.registry.versions.create("a", "s3://bucket/model")
     await scenario.send(site.near, "GET registered-models/get")
-    await site.md.tag(await site.md.resolve("a@5"), {STAGE_TAG: "Staging"})
+    await site.md.tag(await site.md.resolve("a@5"), {MODEL_STAGE_TAG: "Staging"})
     await scenario.send(site.near, "POST model-versions/transition-stage")
     assert (await site.md.resolve("a@5")).state == "ARCHIVED"
 

@@ -1,10 +1,7 @@
 """How registered and logged models are stored as native objects, and MLflow's rules for their names. No I/O.
 
-- A **registered model** is an asset of the kind ``model``. Its description, tags and times are those of a context of
-  type ``synod.registered_model`` with the same name, which a model that was only logged natively does not have.
-- A **version** is a native version, ``NAME@N``, and an **alias** the native alias ``NAME@ALIAS``. The stage
-  ``Archived`` is the state ``ARCHIVED``; the other stages and the description are tags. A deleted version is purged, so
-  its number stays taken. `VersionDetails` is its custom property ``mlflow``, and its URI is where its files really are.
+- **Registered models**, their **versions**, **aliases** and **stages** are those of `replica.metadata.assets.models`.
+  `VersionDetails` is a version's custom property ``mlflow``, and its URI is where its files really are.
 - A **prompt** is a registered model with the tag `PROMPT_TAG`. Its versions have that tag too, and no files.
 - A **logged model** is an artifact of type ``synod.logged_model`` with native parameters, tags and points, and
   `LoggedDetails` as its custom property ``mlflow``. Points of another run or of a data set form their own metric.
@@ -20,29 +17,27 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from replica.metadata.assets.renaming import RETIRED
+from replica.metadata.assets.stages import STAGES, stage_of
 from replica.metadata.mlflow.entities import Metric, Pair, to_pairs
 from replica.metadata.mlflow.errors import invalid
 from replica.metadata.mlflow.mapping import MODEL_PREFIX, SPELLING
 from replica.metadata.mlflow.models.entities import LoggedModelInfo, ModelStatus, ModelVersion
 from replica.metadata.mlflow.validation import validate_length, validate_pairs
-from replica.metadata.model import ARCHIVED, MODEL_STAGE_TAG, NAME_BYTES_MAX, Artifact
+from replica.metadata.model import (
+    DESCRIPTION_TAG,
+    DETAILS_PROPERTY,
+    MODEL_STAGE_TAG,
+    NAME_BYTES_MAX,
+    Artifact,
+)
 from replica.metadata.objects.tags import PROMPT_CHARACTERS_MAX, TAG_BYTES_MAX, tag_bytes_max
 
-DETAILS: Final = "mlflow"
-DESCRIPTION_TAG: Final = "synod.description"
-STAGE_TAG: Final = MODEL_STAGE_TAG
 PROMPT_TAG: Final = "mlflow.prompt.is_prompt"
 VERSIONS_TAG: Final = "mlflow.modelVersions"
 """On a logged model: the versions that were registered from it, as JSON."""
 
-NO_STAGE: Final = "None"
-ARCHIVED_STAGE: Final = "Archived"
-ACTIVE_STAGES: Final = ("Staging", "Production")
-STAGES: Final = (NO_STAGE, *ACTIVE_STAGES, ARCHIVED_STAGE)
-
 MODEL_NAME_BYTES_MAX: Final = NAME_BYTES_MAX - 64
 ALIAS_CHARACTERS_MAX: Final = 255
-VERSION_MAX: Final = 999_999_999
 
 _ALIAS: Final = re.compile(r"[\w-]+")
 _RESERVED_ALIAS: Final = re.compile(r"v?\d+|latest", re.IGNORECASE)
@@ -77,21 +72,14 @@ Details = TypeVar("Details", bound=VersionDetails | LoggedDetails)
 def details_of(found: Artifact, kind: type[Details]) -> Details | None:
     """Return the details of an artifact, or None if it was created natively."""
     try:
-        return msgspec.convert(found.custom[DETAILS], kind)
+        return msgspec.convert(found.custom[DETAILS_PROPERTY], kind)
     except (KeyError, msgspec.ValidationError):
         return None
 
 
 def details_property(details: VersionDetails | LoggedDetails) -> dict[str, Any]:
     """Return the custom properties that store the details."""
-    return {DETAILS: msgspec.to_builtins(details)}
-
-
-def stage_of(version: Artifact, stage_tag: str | None) -> str:
-    """Return the stage of a version."""
-    if version.state == ARCHIVED:
-        return ARCHIVED_STAGE
-    return stage_tag if stage_tag in ACTIVE_STAGES else NO_STAGE
+    return {DETAILS_PROPERTY: msgspec.to_builtins(details)}
 
 
 def is_prompt(tags: Mapping[str, str]) -> bool:
@@ -106,7 +94,7 @@ def visible_tags(tags: Mapping[str, str]) -> list[Pair]:
 
 def is_reserved_tag(key: str) -> bool:
     """Return True for a native tag that stores something other than one of MLflow's tags."""
-    return key in {DESCRIPTION_TAG, STAGE_TAG} or key.startswith(SPELLING)
+    return key in {DESCRIPTION_TAG, MODEL_STAGE_TAG} or key.startswith(SPELLING)
 
 
 def to_version(
@@ -118,7 +106,7 @@ def to_version(
         version=version.version,
         creation_timestamp=version.create_time_ms,
         last_updated_timestamp=version.update_time_ms,
-        current_stage=stage_of(version, tags.get(STAGE_TAG)),
+        current_stage=stage_of(version, tags.get(MODEL_STAGE_TAG)),
         source=details.source,
         status=details.status,
         status_message=details.status_message,

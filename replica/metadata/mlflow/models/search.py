@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple, TypeVar
 
+from replica.metadata.assets.models import ModelHead, is_registered
 from replica.metadata.backend import Backend
 from replica.metadata.mlflow.errors import invalid
 from replica.metadata.mlflow.filters import (
@@ -21,9 +22,9 @@ from replica.metadata.mlflow.filters import (
 )
 from replica.metadata.mlflow.models.entities import ModelVersion, RegisteredModel
 from replica.metadata.mlflow.models.mapping import PROMPT_TAG
-from replica.metadata.mlflow.models.reader import ModelHead, RegistryReader, is_registered
+from replica.metadata.mlflow.models.reader import RegistryReader
 from replica.metadata.mlflow.paging import SortKey, paginate, validate_max_results
-from replica.metadata.model import Artifact, Asset
+from replica.metadata.model import PURGED, Artifact, Asset
 from replica.metadata.objects.tags import decode_tag
 
 T = TypeVar("T")
@@ -91,7 +92,7 @@ class RegistrySearch:
         conditions, hide_prompts = _split_prompt_filter(parse_filter(filter, MODELS))
         keys = _sort_keys(order_by, MODELS, _MODEL_KEYS, {"name": False})
         revision = await self._db.revision()
-        heads = await self._reader.heads(await self._assets(conditions, revision), revision)
+        heads = await self._backend.models.heads(await self._assets(conditions, revision), revision)
         if hide_prompts:
             heads = [head for head in heads if head.tags.get(PROMPT_TAG) != "true"]
         for condition in conditions:
@@ -111,10 +112,11 @@ class RegistrySearch:
         keys = _sort_keys(clauses, VERSIONS, _VERSION_KEYS, {"name": False, "version_number": True})
         revision = await self._db.revision()
         assets = await self._assets(conditions, revision)
-        lists = await _read_all(self._reader.versions, assets, revision)
+        lists = await _read_all(self._backend.assets.versions_of, [asset.id for asset in assets], revision)
         rows = [
             _Row(asset.name, version) for asset, versions in zip(assets, lists, strict=True) for version in versions
         ]
+        rows = [row for row in rows if row.version.state != PURGED]
         for condition in conditions:
             test, values = compile_condition(condition), await self._values(rows, condition.field, revision)
             rows = [row for row, value in zip(rows, values, strict=True) if test(value)]
@@ -131,7 +133,7 @@ class RegistrySearch:
         if exact is None:
             assets = [each for each in await self._backend.assets.assets(at=revision) if is_registered(each)]
         else:
-            assets = [asset] if (asset := await self._reader.find_asset(exact, revision)) else []
+            assets = [asset] if (asset := await self._backend.models.find(exact, revision)) else []
         tests = [compile_condition(each) for each in on_name]
         return [asset for asset in assets if all(test(asset.name) for test in tests)]
 

@@ -6,11 +6,10 @@ import asyncio
 import json
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import Final
 
-import msgspec
-
+from replica.metadata.assets.stages import ACTIVE_STAGES
 from replica.metadata.backend import Backend
+from replica.metadata.errors import Referenced
 from replica.metadata.mlflow.entities import Pair
 from replica.metadata.mlflow.errors import MlflowError, invalid
 from replica.metadata.mlflow.models import mapping
@@ -21,14 +20,10 @@ from replica.metadata.mlflow.models.registered import RegisteredModelStore
 from replica.metadata.mlflow.models.sources import SourceResolver, prompt_source
 from replica.metadata.mlflow.models.tags import write_first_tags, write_other_tags
 from replica.metadata.mlflow.runs import RunStore
-from replica.metadata.model import ARCHIVED, PUBLISHED, PURGED, Artifact, Asset, now_ms
+from replica.metadata.model import DESCRIPTION_TAG, Artifact, Asset, now_ms
 from replica.metadata.objects.tags import TAG_BYTES_MAX, decode_tag
 from replica.metadata.storage.database import reclaiming
-from replica.metadata.storage.keys import ALIAS
 from replica.metadata.storage.transaction import TransactionBuilder
-
-ARCHIVED_PER_TRANSACTION: Final = 24
-ALIASES_PER_TRANSACTION: Final = 48
 
 
 class ModelVersionStore:
@@ -46,7 +41,7 @@ class ModelVersionStore:
     ) -> None:
         self._backend, self._db, self._keys = backend, backend.db, backend.keys
         self._reader = reader
-        self._models = models
+        self._registered, self._models = models, backend.models
         self._sources = sources
         self._runs = runs
         self._logged = logged
@@ -83,18 +78,10 @@ class ModelVersionStore:
             with suppress(MlflowError):  # the run may be on another tracking server
                 run = await self._runs.resolve(found.run_id or "", txn.revision)
             logged = [(await self._logged.resolve(found.model_id, at=txn.revision)).id] if found.model_id else []
-            asset = await self._models.read_for_update(txn, name)
-            draft = await assets.write_draft(
-                txn,
-                await assets.version_type("model"),
-                asset,
-                await self._db.serial(),
-                logged,
-                uri=found.files,
-                properties=mapping.details_property(details),
-            )
-            created = await assets.write_version(txn, draft, asset, "schema")
-            created = await self._write(txn, created, created.create_time_ms)
+            asset = await self._registered.read_for_update(txn, name)
+            properties = mapping.details_property(details)
+            created = await assets.add_version(txn, asset, logged, uri=found.files, properties=properties)
+            created = await assets.rewrite(txn, created, update_time_ms=created.create_time_ms)
             await write_first_tags(self._backend, txn, created.id, native_tags)
             if run is not None:
                 await self._backend.writer.link(txn, "output", run.id, created.id, "model")
@@ -110,7 +97,7 @@ class ModelVersionStore:
     async def update(self, name: str, number: str, description: str | None) -> ModelVersion:
         """Set or remove the description."""
         mapping.validate_model_tags((), description)
-        await self._tag(name, number, {mapping.DESCRIPTION_TAG: description}, now_ms())
+        await self._tag(name, number, {DESCRIPTION_TAG: description}, now_ms())
         return await self._reader.version(name, number, self._db.newest_revision)
 
     async def set_tag(self, name: str, number: str, key: str, value: str) -> None:
@@ -124,25 +111,12 @@ class ModelVersionStore:
     async def transition(self, name: str, number: str, stage: str, *, archive_others: bool = False) -> ModelVersion:
         """Move a version to a stage, and optionally archive the other versions in that stage."""
         stage = mapping.parse_stage(stage)
-        if archive_others and stage not in mapping.ACTIVE_STAGES:
-            raise invalid(
-                f"Existing versions can be archived only in the stages {' and '.join(mapping.ACTIVE_STAGES)}."
-            )
+        if archive_others and stage not in ACTIVE_STAGES:
+            raise invalid(f"Existing versions can be archived only in the stages {' and '.join(ACTIVE_STAGES)}.")
 
         async def build(txn: TransactionBuilder) -> bool:
             asset, version = await self._read_for_update(txn, name, number)
-            time_ms, others = now_ms(), []
-            if archive_others:
-                stages = await self._reader.version_stages(asset, txn.revision)
-                others = [other for other, entry in stages.items() if entry.stage == stage and other != version.id]
-            for other in await self._backend.reader.read_stored(others[:ARCHIVED_PER_TRANSACTION], txn.revision):
-                assert isinstance(other, Artifact)
-                txn.require_unchanged(self._keys.object(other.id), other.revision)
-                await self.write_stage(txn, other, mapping.ARCHIVED_STAGE, time_ms)
-            await self.write_stage(txn, version, stage, time_ms)
-            # Every transition writes the model's context, so two of them conflict.
-            await self._models.touch(txn, asset, time_ms)
-            return len(others) > ARCHIVED_PER_TRANSACTION
+            return await self._models.write_transition(txn, asset, version, stage, archive_others=archive_others)
 
         while await self._models.transact("transition model version", build):
             pass
@@ -150,21 +124,13 @@ class ModelVersionStore:
 
     async def delete(self, name: str, number: str) -> None:
         """Remove a version's aliases and purge it. Its number is never used again."""
-        assets = self._backend.assets
 
         async def build(txn: TransactionBuilder) -> bool:
-            asset, version = await self._read_for_update(txn, name, number)
-            aliases = await txn.get_prefix(self._keys.edges_of(version.id, ALIAS))
-            if users := (await assets.references(txn, version.id))[len(aliases) :]:
-                raise invalid(f"{version.name} cannot be deleted, because it is used by {', '.join(users[:5])}.")
-            for item in aliases[:ALIASES_PER_TRANSACTION]:
-                await assets.write_alias(txn, item.value.decode(), None)
-            if len(aliases) > ALIASES_PER_TRANSACTION:
-                return True
-            txn.put(self._keys.tombstone(version.id))
-            await self._write(txn, version, now_ms(), state=PURGED, uri="", properties={}, custom={})
-            await self._models.touch(txn, asset, now_ms())
-            return False
+            try:
+                return await self._models.write_deletion(txn, *await self._read_for_update(txn, name, number))
+            except Referenced as error:
+                users = ", ".join(error.by[:5])
+                raise invalid(f"{name}@{number} cannot be deleted, because it is used by {users}.") from None
 
         with reclaiming():
             while await self._models.transact("delete model version", build):
@@ -175,7 +141,7 @@ class ModelVersionStore:
             _, version = await self._read_for_update(txn, name, number)
             await write_first_tags(self._backend, txn, version.id, tags)
             if time_ms is not None:
-                await self._write(txn, version, time_ms)
+                await self._backend.assets.rewrite(txn, version, update_time_ms=time_ms)
 
         await self._db.transact("tag", build, reading=True)
 
@@ -184,17 +150,6 @@ class ModelVersionStore:
         await txn.get(self._keys.asset_name(name))  # a rename conflicts
         txn.require_unchanged(self._keys.object(version.id), version.revision)
         return asset, version
-
-    async def write_stage(self, txn: TransactionBuilder, version: Artifact, stage: str, time_ms: int) -> None:
-        """Add a version's new stage to a transaction that has read the version."""
-        tag = stage if stage in mapping.ACTIVE_STAGES else None
-        await write_first_tags(self._backend, txn, version.id, {mapping.STAGE_TAG: tag})
-        await self._write(txn, version, time_ms, state=ARCHIVED if stage == mapping.ARCHIVED_STAGE else PUBLISHED)
-
-    async def _write(self, txn: TransactionBuilder, before: Artifact, time_ms: int, **changes: object) -> Artifact:
-        after = msgspec.structs.replace(before, update_time_ms=time_ms, revision=0, **changes)
-        self._backend.writer.write(txn, await self._backend.types.type_in(txn, "artifact", before.type), before, after)
-        return after
 
     async def _list_version(self, txn: TransactionBuilder, logged: int, name: str, number: int) -> None:
         """Append a version to the tag of its logged model, unless that is full or not a list."""

@@ -12,10 +12,14 @@ from contextlib import suppress
 from typing import Any, Final
 
 from replica.metadata.assets.renaming import RETIRED
+from replica.metadata.assets.stages import stage_of
 from replica.metadata.errors import Referenced
 from replica.metadata.mlflow import MlflowError
 from replica.metadata.mlflow.models import mapping
 from replica.metadata.model import (
+    DESCRIPTION_TAG,
+    MODEL_STAGE_TAG,
+    MODEL_TYPE,
     PURGED,
     REGISTERED_MODEL_TYPE,
     AnyObject,
@@ -72,7 +76,9 @@ class RegistryImporter:
             else:
                 new.setdefault(row["creation_time"], []).append(row)
         if known or new:
-            await self._registry.models.prepare()
+            await self._backend.types.define_built_in(REGISTERED_MODEL_TYPE)
+            await self._backend.types.define_built_in(MODEL_TYPE)
+            await self._backend.renamer.finish()
         async for merge in self._baselines.imported("registered_models"):
             if not isinstance(here := await job.stored(int(merge.identity)), Context):
                 continue
@@ -122,17 +128,12 @@ class RegistryImporter:
 
     async def _rename(self, here: AnyObject, name: str) -> Context:
         """Rename a model without touching its update time."""
-        models = self._registry.models
 
-        async def build(txn: TransactionBuilder) -> Context:
-            asset = await models.read_for_update(txn, here.name or "")
+        async def plan(txn: TransactionBuilder) -> tuple[Asset, str]:
             txn.require_unchanged(self._keys.asset_name(name), 0)
-            await self._backend.renamer.rename(txn, asset, name)
-            return await models.touch(txn, asset, here.update_time_ms, name)
+            return await self._registry.models.read_for_update(txn, here.name or ""), name
 
-        renamed = await models.transact("import", build)
-        await self._backend.renamer.finish()
-        return renamed
+        return await self._backend.models.rename("import", plan, here.update_time_ms)
 
     async def _remove(self, here: Context, merge: Merge) -> None:
         """Delete a model that MLflow has deleted, unless it got a tag, version, stage or alias here."""
@@ -144,7 +145,7 @@ class RegistryImporter:
         asset = await self._backend.assets.asset(name)
         parts = {merge: await self._fields(here)}
         parts[await self._baselines.load("registered_model_aliases", here.id)] = await alias_fields(job, asset)
-        for identity in await self._registry.reader.version_stages(asset, await job.metadata.revision()):
+        for identity in await self._backend.models.stages(asset, await job.metadata.revision()):
             if isinstance(version := await job.stored(identity), Artifact) and version.state != PURGED:
                 parts[await self._baselines.load("model_versions", identity)] = await version_fields(job, version)
         if merge.may_remove(f"the model {name!r}", changed=any(each.is_changed(ours) for each, ours in parts.items())):
@@ -189,16 +190,16 @@ def description_tag(job: ImportJob, row: Row) -> dict[str, str]:
     text = str(row["description"])
     if len(text.encode()) > TAG_BYTES_MAX:
         job.conflict(f"a description of the model {row['name']!r} is too long, and was cut")
-    return {mapping.DESCRIPTION_TAG: text.encode()[:TAG_BYTES_MAX].decode(errors="ignore")}
+    return {DESCRIPTION_TAG: text.encode()[:TAG_BYTES_MAX].decode(errors="ignore")}
 
 
 async def alias_fields(job: ImportJob, asset: Asset) -> dict[str, Any]:
     """Return the native id that each alias of a model names here."""
-    aliases = await job.backend.assets.aliases_of(asset.id, asset.name, await job.metadata.revision())
+    aliases = await job.backend.aliases.aliases_of(asset.id, asset.name, await job.metadata.revision())
     return prefixed("aliases", aliases)
 
 
 async def version_fields(job: ImportJob, version: Artifact) -> dict[str, Any]:
     """Return the stage and the tags that a version has here."""
     tags = await job.metadata.tags(version)
-    return {"current_stage": mapping.stage_of(version, tags.pop(mapping.STAGE_TAG, None))} | prefixed("tags", tags)
+    return {"current_stage": stage_of(version, tags.pop(MODEL_STAGE_TAG, None))} | prefixed("tags", tags)

@@ -5,14 +5,14 @@ from __future__ import annotations
 import re
 from typing import Any, Final
 
-from msgspec.structs import replace
-
+from replica.metadata.assets.stages import ACTIVE_STAGES, ARCHIVED_STAGE, NO_STAGE, STAGES
 from replica.metadata.assets.versions import next_version
 from replica.metadata.mlflow import MlflowError
 from replica.metadata.mlflow.mapping import MODEL_PREFIX, PROXY
 from replica.metadata.mlflow.models import mapping
 from replica.metadata.model import (
     ARCHIVED,
+    MODEL_STAGE_TAG,
     PUBLISHED,
     PURGED,
     AnyObject,
@@ -119,12 +119,12 @@ class VersionImporter:
 
     async def _update(self, here: Artifact, row: Row, tags: dict[str, str], *, fresh: bool) -> None:
         """Apply the stage, tags and update time of a version."""
-        job, stage = self._job, row["current_stage"] if row["current_stage"] in mapping.STAGES else mapping.NO_STAGE
+        job, stage = self._job, row["current_stage"] if row["current_stage"] in STAGES else NO_STAGE
         merge, ours = await self._baselines.load("model_versions", here.id), await version_fields(job, here)
         theirs = {"current_stage": stage} | prefixed("tags", tags)
         await merge.adopt(job.origin_key("tags", here.id), fingerprint(tags | _stage(row)), theirs)
-        if merge.is_first and not merge.content and ours["current_stage"] == mapping.NO_STAGE:
-            await merge.log({"current_stage": mapping.NO_STAGE})  # a version is created without its stage
+        if merge.is_first and not merge.content and ours["current_stage"] == NO_STAGE:
+            await merge.log({"current_stage": NO_STAGE})  # a version is created without its stage
         changes = await merge.begin(f"the model version {here.name}", ours, theirs)
         time_ms = row["last_updated_time"] or here.create_time_ms
         if merge.is_changed(ours | changes):
@@ -133,7 +133,7 @@ class VersionImporter:
         async def build(txn: TransactionBuilder) -> None:
             version = await self._backend.writer.read_for_update(txn, here.id)
             assert isinstance(version, Artifact)
-            await self._registry.versions.write_stage(txn, version, stage, time_ms)
+            await self._backend.models.write_stage(txn, version, stage, time_ms)
 
         if "current_stage" in changes:
             await self._backend.db.transact("import", build, reading=True)
@@ -164,15 +164,11 @@ class VersionImporter:
         return found if found is not None and found.create_time_ms == row["creation_time"] else None
 
     async def _create_version(self, name: str, fields: dict[str, Any], origin: bytes | None) -> Artifact:
-        assets, writer = self._backend.assets, self._backend.writer
-        type_name = await assets.version_type("model")
+        assets = self._backend.assets
 
         async def build(txn: TransactionBuilder) -> Artifact:
-            asset = await self._registry.models.read_for_update(txn, name)
-            draft = await assets.write_draft(txn, type_name, asset, await self._backend.db.serial(), [], properties={})
-            published = await assets.write_version(txn, draft, asset, "schema")
-            created = replace(published, **fields, properties=fields.get("custom", {}))
-            writer.write(txn, await self._backend.types.type_in(txn, "artifact", type_name), published, created)
+            published = await assets.add_version(txn, await self._registry.models.read_for_update(txn, name))
+            created = await assets.rewrite(txn, published, **fields, properties=fields.get("custom", {}))
             if created.state == PURGED:
                 txn.put(self._keys.tombstone(created.id))
             if origin is not None:
@@ -273,9 +269,9 @@ def _artifact_fields(row: Row, details: mapping.VersionDetails, files: str) -> d
     times = {"create_time_ms": created_ms, "update_time_ms": row["last_updated_time"] or created_ms}
     if row["current_stage"] == DELETED_STAGE:
         return {**times, "state": PURGED}
-    state = ARCHIVED if row["current_stage"] == mapping.ARCHIVED_STAGE else PUBLISHED
+    state = ARCHIVED if row["current_stage"] == ARCHIVED_STAGE else PUBLISHED
     return {**times, "state": state, "uri": files, "custom": mapping.details_property(details)}
 
 
 def _stage(row: Row) -> dict[str, str]:
-    return {mapping.STAGE_TAG: row["current_stage"]} if row["current_stage"] in mapping.ACTIVE_STAGES else {}
+    return {MODEL_STAGE_TAG: row["current_stage"]} if row["current_stage"] in ACTIVE_STAGES else {}

@@ -14,8 +14,6 @@ from replica.metadata.model import now_ms
 from replica.metadata.space import gc
 from replica.metadata.space.file_storage import StoredDirectory
 from replica.metadata.storage.file_paths import parse_path, upload_directory
-from replica.metadata.tracking.records import LoggedFile
-from replica.metadata.tracking.registry import register_file
 from tests.support.space import contents, create_delete_and_collect, fetch, share, train
 
 EVERYTHING = {"grace_s": 0, "unregistered": True, "legacy": True}
@@ -28,11 +26,13 @@ def left(report):
 def write_upload(root, directory):
     (path := root.parent / "late").write_bytes(b"late")
     stored = upload(path, root / directory)
-    return LoggedFile("late", "f-" + "0" * 32, properties=stored.properties, uri=stored.uri, digest=stored.digest)
+    return {"external_id": "f-" + "0" * 32, "properties": stored.properties, "uri": stored.uri, "digest": stored.digest}
 
 
 async def register(md, run, record):
-    await md.backend.db.transact("log artifact", lambda txn: register_file(md.backend, txn, run, record))
+    await md.backend.db.transact(
+        "log artifact", lambda txn: md.backend.models.write_output(txn, run, "late", None, **record)
+    )
 
 
 @pytest.mark.heavy

@@ -1,20 +1,32 @@
-"""The stages of a model's versions, as a listing that can be cached."""
+"""The stages of a model's versions. ``Archived`` is the state ``ARCHIVED``; the active stages are a tag."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from replica.client import KeyValue
 from replica.kv.operations import prefix_end
-from replica.metadata.backend import Backend
-from replica.metadata.mlflow.listing_cache import count_keys, written_keys, written_objects
-from replica.metadata.mlflow.models.mapping import ACTIVE_STAGES, STAGE_TAG, stage_of
-from replica.metadata.model import PURGED, Artifact, Asset
+from replica.metadata.model import ARCHIVED, MODEL_STAGE_TAG, PURGED, Artifact, Asset
+from replica.metadata.objects.reader import ObjectReader
 from replica.metadata.objects.tags import decode_tag
+from replica.metadata.storage.database import Database
 from replica.metadata.storage.index_keys import entry_owner
 from replica.metadata.storage.keys import type_number
+from replica.metadata.storage.listing_cache import count_keys, written_keys, written_objects
+
+NO_STAGE: Final = "None"
+ARCHIVED_STAGE: Final = "Archived"
+ACTIVE_STAGES: Final = ("Staging", "Production")
+STAGES: Final = (NO_STAGE, *ACTIVE_STAGES, ARCHIVED_STAGE)
+
+
+def stage_of(version: Artifact, stage_tag: str | None) -> str:
+    """Return the stage of a version."""
+    if version.state == ARCHIVED:
+        return ARCHIVED_STAGE
+    return stage_tag if stage_tag in ACTIVE_STAGES else NO_STAGE
 
 
 class VersionStage(NamedTuple):
@@ -27,11 +39,11 @@ class VersionStage(NamedTuple):
 class StageListing:
     """The `Listing` of one model's versions."""
 
-    def __init__(self, backend: Backend, asset: Asset) -> None:
-        self.db, self._reader = backend.db, backend.reader
-        versions = backend.keys.version_list(asset.id)
+    def __init__(self, db: Database, reader: ObjectReader, asset: Asset) -> None:
+        self.db, self._reader = db, reader
+        versions = db.keys.version_list(asset.id)
         self.bounds = versions, prefix_end(versions)
-        index = backend.keys.value_index(type_number(asset.last_id), f"tag:{STAGE_TAG}")
+        index = db.keys.value_index(type_number(asset.last_id), f"tag:{MODEL_STAGE_TAG}")
         self._index = index, prefix_end(index)
 
     def id_of(self, item: KeyValue) -> int:
@@ -40,7 +52,7 @@ class StageListing:
     async def load(self, ids: Sequence[int], revision: int) -> list[VersionStage]:
         versions, tags = await asyncio.gather(
             self._reader.read_stored(ids, revision),
-            self.db.fetch_all([self.db.keys.tag(identity, STAGE_TAG) for identity in ids], revision),
+            self.db.fetch_all([self.db.keys.tag(identity, MODEL_STAGE_TAG) for identity in ids], revision),
         )
         return [
             VersionStage(int(version.version), stage_of(version, decode_tag(tag)))

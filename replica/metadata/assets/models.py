@@ -1,0 +1,235 @@
+"""The rules of the model registry, for every entry point.
+
+A *model* is an asset of the kind ``model``. Its description, tags and times are those of a context of type
+``synod.registered_model`` with the same name, which a model lacks until one of them is set. A deleted version is
+purged, so its number stays taken.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from typing import Any, Final, NamedTuple, TypeVar
+
+import msgspec
+
+from replica.metadata.arguments import id_of, one_of
+from replica.metadata.assets.aliases import AliasStore
+from replica.metadata.assets.renaming import RETIRED, AssetRenamer
+from replica.metadata.assets.stages import ACTIVE_STAGES, ARCHIVED_STAGE, STAGES, StageListing, VersionStage
+from replica.metadata.assets.versions import AssetStore
+from replica.metadata.errors import InvalidValue, NotFound, referenced
+from replica.metadata.model import (
+    ARCHIVED,
+    FILE_TYPE,
+    MODEL_STAGE_TAG,
+    MODEL_TYPE,
+    PUBLISHED,
+    REGISTERED_MODEL_TYPE,
+    Artifact,
+    Asset,
+    Context,
+    Ref,
+    now_ms,
+)
+from replica.metadata.objects.reader import ObjectReader
+from replica.metadata.objects.tags import TagStore, decode_tag
+from replica.metadata.objects.types import TypeCatalog
+from replica.metadata.objects.writer import ObjectWriter, new_object
+from replica.metadata.storage.database import Database
+from replica.metadata.storage.file_paths import parse_path
+from replica.metadata.storage.keys import ALIAS
+from replica.metadata.storage.listing_cache import ListingCache
+from replica.metadata.storage.transaction import TransactionBuilder
+
+R = TypeVar("R")
+
+ARCHIVED_PER_TRANSACTION: Final = 24
+ALIASES_PER_TRANSACTION: Final = 48
+
+
+class ModelHead(NamedTuple):
+    """A model without its versions."""
+
+    asset: Asset
+    context: Context | None
+    updated_ms: int
+    tags: dict[str, str]
+
+
+class ModelStore:
+    """Reads and changes models. A ``write_*`` method adds to a transaction that has read its arguments."""
+
+    def __init__(
+        self,
+        db: Database,
+        types: TypeCatalog,
+        reader: ObjectReader,
+        writer: ObjectWriter,
+        tags: TagStore,
+        *,
+        assets: AssetStore,
+        aliases: AliasStore,
+        renamer: AssetRenamer,
+    ) -> None:
+        self._db, self._keys = db, db.keys
+        self._types, self._reader, self._writer, self._tags = types, reader, writer, tags
+        self._assets, self._aliases, self._renamer = assets, aliases, renamer
+        self._stages = ListingCache[VersionStage]()
+
+    async def find(self, name: str, revision: int) -> Asset | None:
+        """Return the model with a name, unless it is deleted."""
+        with suppress(NotFound):
+            if is_registered(asset := await self._assets.asset(name, at=revision)):
+                return asset
+        return None
+
+    async def heads(self, assets: Sequence[Asset], revision: int) -> list[ModelHead]:
+        """Read the contexts and tags of models."""
+        reader = self._reader
+        typedef = await self._types.find_type("context", REGISTERED_MODEL_TYPE, revision)
+        ids = await reader.ids_by_name([typedef] if typedef else [], [asset.name for asset in assets], revision)
+        stored, tags, last_versions = await asyncio.gather(
+            reader.read_stored(ids, revision),
+            self._tags.tags_at(list(ids), revision),
+            reader.read_stored([asset.last_id for asset in assets], revision),
+        )
+        contexts = {context.name: context for context in stored if isinstance(context, Context)}
+        found = []
+        for asset, last in zip(assets, last_versions, strict=True):
+            context = contexts.get(asset.name)
+            updated_ms = max(last.create_time_ms if last else 0, context.update_time_ms if context else 0)
+            found.append(ModelHead(asset, context, updated_ms, tags[context.id] if context else {}))
+        return found
+
+    async def created_ms(self, asset: Asset, revision: int) -> int:
+        """Return the creation time of a model's first version, or 0."""
+        return first.create_time_ms if (first := await self._assets.numbered(asset.id, "1", revision)) else 0
+
+    async def stages(self, asset: Asset, revision: int) -> Mapping[int, VersionStage]:
+        """Return the number and the stage of a model's versions, by id."""
+        return await self._stages.read(StageListing(self._db, self._reader, asset), revision) if asset.last_id else {}
+
+    async def set_stage(self, ref: Ref, stage: str) -> None:
+        """Move a version of a model to a stage."""
+        one_of(stage, "a stage", STAGES)
+
+        async def build(txn: TransactionBuilder) -> None:
+            version = await self._assets.read_artifact(txn, id_of(ref))
+            asset = await self.find((version.name or "").rpartition("@")[0], txn.revision)
+            if asset is None or asset.id != version.asset or version.state not in {PUBLISHED, ARCHIVED}:
+                raise InvalidValue(f"{version.label} is not a published or archived version of a model")
+            await self.write_transition(txn, asset, version, stage, archive_others=False)
+
+        await self.transact("transition model version", build)
+
+    async def transact(self, action: str, build: Callable[[TransactionBuilder], Awaitable[R]]) -> R:
+        """Commit a change of the registry. A pending rename is finished first, because its old names are in the way."""
+        await self._types.define_built_in(REGISTERED_MODEL_TYPE)
+        await self._types.define_built_in(MODEL_TYPE)
+
+        async def build_unless_renaming(txn: TransactionBuilder) -> tuple[R] | None:
+            return None if await txn.get_prefix(self._keys.renamings) else (await build(txn),)
+
+        if (result := await self._db.transact(action, build_unless_renaming)) is not None:
+            return result[0]
+        await self._renamer.finish()
+        return await self._db.transact(action, build, reading=True)
+
+    async def rename(
+        self, action: str, plan: Callable[[TransactionBuilder], Awaitable[tuple[Asset, str]]], time_ms: int
+    ) -> Context:
+        """Rename a model with its versions and aliases. ``plan`` reads it for update, and chooses the name."""
+
+        async def build(txn: TransactionBuilder) -> Context:
+            asset, name = await plan(txn)
+            if name != asset.name:
+                await self._renamer.rename(txn, asset, name)
+            return await self.touch(txn, asset, time_ms, name)
+
+        context = await self.transact(action, build)
+        if await self._db.read_prefix(self._keys.renamings, self._db.newest_revision):
+            await self._renamer.finish()
+        return context
+
+    async def touch(
+        self, txn: TransactionBuilder, asset: Asset, time_ms: int | None, name: str | None = None
+    ) -> Context:
+        """Write a model's context, which is created if need be, with a new update time or name."""
+        writer = self._writer
+        typedef = await self._types.type_in(txn, "context", REGISTERED_MODEL_TYPE)
+        key = self._keys.name(typedef.number, asset.name)
+        if (item := await txn.get(key)) is None:
+            created_ms = await self.created_ms(asset, txn.revision) or time_ms or now_ms()
+            context = new_object(Context, typedef, await self._db.serial(), name=name or asset.name)
+            context = msgspec.structs.replace(context, create_time_ms=created_ms, update_time_ms=time_ms or created_ms)
+            await writer.create(txn, typedef, context)
+            return context
+        before = await writer.read_for_update(txn, int(item.value))
+        assert isinstance(before, Context)
+        if time_ms is None:
+            return before
+        context = msgspec.structs.replace(before, name=name or asset.name, update_time_ms=time_ms, revision=0)
+        if name is not None and name != asset.name:
+            txn.delete(key)
+            await writer.claim_name(txn, typedef, name, context.id)
+        writer.write(txn, typedef, before, context)
+        return context
+
+    async def write_transition(
+        self, txn: TransactionBuilder, asset: Asset, version: Artifact, stage: str, *, archive_others: bool
+    ) -> bool:
+        """Move a version to a stage, and optionally archive the others there. Returns True if more are left."""
+        time_ms, stages = now_ms(), await self.stages(asset, txn.revision) if archive_others else {}
+        others = [other for other, entry in stages.items() if entry.stage == stage and other != version.id]
+        for other in await self._assets.artifacts(others[:ARCHIVED_PER_TRANSACTION], txn.revision):
+            txn.require_unchanged(self._keys.object(other.id), other.revision)
+            await self.write_stage(txn, other, ARCHIVED_STAGE, time_ms)
+        await self.write_stage(txn, version, stage, time_ms)
+        # Every transition writes the model's context, so two of them conflict.
+        await self.touch(txn, asset, time_ms)
+        return len(others) > ARCHIVED_PER_TRANSACTION
+
+    async def write_stage(self, txn: TransactionBuilder, version: Artifact, stage: str, time_ms: int) -> None:
+        """Set the stage of a version."""
+        before = decode_tag(await txn.get(self._keys.tag(version.id, MODEL_STAGE_TAG)))
+        if before != (after := stage if stage in ACTIVE_STAGES else None):
+            self._tags.write_tag(txn, version.id, MODEL_STAGE_TAG, before, after)
+        state = ARCHIVED if stage == ARCHIVED_STAGE else PUBLISHED
+        await self._assets.rewrite(txn, version, state=state, update_time_ms=time_ms)
+
+    async def write_deletion(self, txn: TransactionBuilder, asset: Asset, version: Artifact) -> bool:
+        """Remove a version's aliases and purge it. Returns True if aliases are left. Raises `Referenced`."""
+        aliases = await txn.get_prefix(self._keys.edges_of(version.id, ALIAS))
+        if users := (await self._assets.references(txn, version.id))[len(aliases) :]:
+            raise referenced(version.label, users)
+        for item in aliases[:ALIASES_PER_TRANSACTION]:
+            await self._aliases.write_alias(txn, item.value.decode(), None)
+        if len(aliases) <= ALIASES_PER_TRANSACTION:
+            await self._assets.write_purge(txn, version)
+            await self.touch(txn, asset, now_ms())
+        return len(aliases) > ALIASES_PER_TRANSACTION
+
+    async def write_output(
+        self, txn: TransactionBuilder, run: int, name: str, aliases: Sequence[str] | None, **fields: Any
+    ) -> None:
+        """Register a run's upload: with ``aliases`` as a model's next version, else as a file. Its type is defined."""
+        serial, properties = await self._db.serial(), fields.pop("properties", {})
+        if aliases is None:
+            typedef = await self._types.type_in(txn, "artifact", FILE_TYPE)
+            created = new_object(Artifact, typedef, serial, name=name, custom=properties, **fields)
+            await self._writer.create(txn, typedef, created)
+        else:
+            asset = await self._assets.ensure_asset(txn, "model", name, serial)
+            created = await self._assets.add_version(txn, asset, properties=properties, **fields)
+            for alias in aliases:
+                await self._aliases.write_alias(txn, alias, created.id)
+        if (path := parse_path(created.uri)) is not None and path.kind == "upload":
+            await self._writer.files.register(txn, created.uri, properties)
+        await self._writer.link_outputs(txn, run, {created.id: "file" if aliases is None else "model"})
+
+
+def is_registered(asset: Asset) -> bool:
+    """Return True if an asset is a model that has not been deleted."""
+    return asset.kind == "model" and RETIRED.search(asset.name) is None
