@@ -21,6 +21,7 @@ from tests.formats.releases.__main__ import (
     LARGE_ITEMS,
     LOSSES,
     PEOPLE,
+    PROTOCOLS,
     endpoints_of,
     mlflow_api,
     run_command,
@@ -29,7 +30,7 @@ from tests.support.nodes import nodes
 
 ARCHIVES = sorted(Path(releases.__file__).parent.glob("*/*.tar.xz"))
 FILES = [path for path in ARCHIVES if path.name == "files.tar.xz"]
-CLUSTERS = [path for path in ARCHIVES if path not in FILES]
+CLUSTERS = [path for path in ARCHIVES if path.name.removesuffix(".tar.xz") in PROTOCOLS]
 
 
 def extract(archive, directory):
