@@ -61,6 +61,11 @@ peers: $(VENV)/.stamp-dev $(VENV)/.stamp-peers ## install etcd, Kubernetes, MLfl
 test-peers: peers ## the tests against those programs and the last release; a skip is a failure
 	@env -u PYTHONDONTWRITEBYTECODE $(BIN)/python -m pytest --peers -n 2 --dist loadfile $(PYTEST_ARGS)
 
+.PHONY: test-last-release
+test-last-release: $(VENV)/.stamp-dev ## the last release's own metadata and CLI tests, and its manual's examples, against this code
+	@env -u PYTHONDONTWRITEBYTECODE SHORT_SWEEPS=1 $(BIN)/python -m tests.last_release --tmpfs -n $(WORKERS) \
+		--dist worksteal $(PYTEST_ARGS)
+
 .PHONY: quick
 quick: $(VENV)/.stamp-dev ## lint and the core tests
 	@$(BIN)/ruff check .
@@ -164,7 +169,8 @@ define environment
 	@[ -x "$(1)/bin/python" ] || { echo "Creating $(1)"; "$(2)" -m venv "$(1)"; }
 endef
 
-$(VENV)/.stamp-%: pyproject.toml
+# replica/__init__.py has the version.
+$(VENV)/.stamp-%: pyproject.toml replica/__init__.py
 	$(call environment,$(VENV),$(PYTHON))
 	@echo "Installing Synod into $(VENV) (the first time this takes a minute or two)"
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --editable ".[$(EXTRAS_$*)]"

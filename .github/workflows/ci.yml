@@ -54,6 +54,19 @@ jobs:
       - if: failure() || cancelled()
         uses: ./.github/actions/keep-logs
 
+  last-release:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # the tests come from the release's commit
+          persist-credentials: false
+      - uses: ./.github/actions/setup
+      - run: make test-last-release
+      - if: failure() || cancelled()
+        uses: ./.github/actions/keep-logs
+
   peers:
     name: peers, Python ${{ matrix.python }}
     runs-on: ubuntu-24.04

@@ -1,4 +1,4 @@
-"""Upgrades that are undone, under load, with real replicas of the previous release."""
+"""Upgrades that are undone, under load, with real replicas of release 0.3.0."""
 
 import asyncio
 import time
@@ -13,7 +13,7 @@ from replica.cli import main
 from replica.client import connect
 from replica.kv.features import SUPPORTED_LEVEL
 from replica.storage.data_directory import COMPATIBLE_FORMAT, FORMAT_VERSION
-from tests.support.releases import PREVIOUS, released_sources, run_cli, using_release
+from tests.support.releases import LAST_AT_LEVEL_2, released_sources, run_cli, using_release
 
 from .test_kill import digests_at_one_position
 from .test_kill_keyed import Load
@@ -27,7 +27,7 @@ WORKERS = 3
 
 @pytest.fixture(scope="module")
 def sources(tmp_path_factory):
-    return released_sources(tmp_path_factory.mktemp("sources"), PREVIOUS)
+    return released_sources(tmp_path_factory.mktemp("sources"), LAST_AT_LEVEL_2)
 
 
 def wait_until(condition):

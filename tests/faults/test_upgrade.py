@@ -1,4 +1,4 @@
-"""Rolling upgrade under load, from the first and from the previous release to this checkout.
+"""Rolling upgrade under load, from earlier releases to this checkout.
 
 Clients of both releases run throughout. No acknowledged write may be lost or duplicated, and the history must be
 linearizable.
@@ -20,7 +20,7 @@ import pytest
 from bench.load.increments import audit
 from deploy import Cluster, ClusterError, admin, etcd
 from replica.client import connect, connect_async
-from replica.kv.features import LEVEL_2, SUPPORTED_LEVEL
+from replica.kv.features import SUPPORTED_LEVEL
 from replica.metadata import Metadata
 from replica.metadata.check import check as check_metadata
 from replica.storage.data_directory import COMPATIBLE_FORMAT, FORMAT_VERSION, read_identity
@@ -28,12 +28,12 @@ from replica.verification import Verdict, check
 from tests.support import metadata_writers
 from tests.support.load import IncrementClient
 from tests.support.nodes import RawSession, RequestRejected, eventually
-from tests.support.releases import PREVIOUS, RELEASED, environment_of, released_sources, run_cli
+from tests.support.releases import LAST_AT_LEVEL_2, PREVIOUS, RELEASED, environment_of, released_sources, run_cli
 
 from .test_kill import digests_at_one_position
 from .test_kill_keyed import Load
 
-RELEASES = {"first": (RELEASED, 1), "previous": (PREVIOUS, COMPATIBLE_FORMAT)}
+RELEASES = {"first": (RELEASED, 1), "0.3.0": (LAST_AT_LEVEL_2, COMPATIBLE_FORMAT), "previous": (PREVIOUS, 7)}
 """The commit and the data format of each."""
 
 WORKERS = 4
@@ -198,13 +198,14 @@ async def write_metadata(cluster: Cluster, sources: Path | None, writer: int) ->
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", ["previous"])
+@pytest.mark.parametrize("release", ["0.3.0", "previous"])
 @pytest.mark.parametrize("protocol", [pytest.param("multipaxos", marks=pytest.mark.peers), "raft"])
 @pytest.mark.timeout(600)
 def test_follower_reads_and_metadata_clients_of_both_releases_work_at_every_stage(
-    cluster: Cluster, sources: Path
+    cluster: Cluster, sources: Path, release: str
 ) -> None:
     written: set[int] = set()
+    (initial_level,) = levels(cluster)
 
     async def exercise(upgraded: int) -> None:
         releases = enumerate((sources, None), start=2 * upgraded)
@@ -212,11 +213,12 @@ def test_follower_reads_and_metadata_clients_of_both_releases_work_at_every_stag
         for leader in (1, 3):  # in a mixed cluster, one of each release
             await assert_fresh_reads(cluster, leader)
         written.update(*await writers)
-        assert levels(cluster) == {SUPPORTED_LEVEL if upgraded == 3 else LEVEL_2}
+        assert levels(cluster) == {SUPPORTED_LEVEL if upgraded == 3 else initial_level}
 
     with connect(",".join(cluster.endpoints), timeout_s=60) as store:
-        store.put("md/layout", "2")  # as the previous release creates it; a new store would lock that release out
-        store.put("md/summarised", "")
+        if release == "0.3.0":
+            store.put("md/layout", "2")  # as that release creates it; a new store would lock it out
+            store.put("md/summarised", "")
         metadata_writers.prepare(Metadata(store))
         assert_linearizable(asyncio.run(upgrade_under_load(cluster, exercise)))
         report = store.call(lambda inner: check_metadata(inner, present=written))

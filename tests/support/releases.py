@@ -25,8 +25,11 @@ RELEASED: Final = "eaaf47aa85c2e9c438fb01f4c3105fc2491a242e"
 LAST_AT_BASE_LEVEL: Final = "c2e782bc1c3212d5270841b6bb9173f7bc20d6f8"
 """The last release without feature levels."""
 
-PREVIOUS: Final = "a0e55ba456eed0b0a9eea3bd6e2f1b9852d1acba"
-"""The previous release, 0.3.0, to which a replica can be downgraded until the feature level rises."""
+LAST_AT_LEVEL_2: Final = "a0e55ba456eed0b0a9eea3bd6e2f1b9852d1acba"
+"""Release 0.3.0, to which a replica can be downgraded until the feature level rises to 3."""
+
+PREVIOUS: Final = "9af8f9bcb88eef5aad69173659199b89d411dff3"  # 0.4.0
+"""The previous release. `make test-last-release` runs its tests against the current code."""
 
 _ROOT: Final = Path(__file__).resolve().parents[2]
 
@@ -44,16 +47,20 @@ runpy.run_module("replica.cli", run_name="__main__")
 """Runs ``synod``. The first release spawns replicas with ``setsid``, which some builds of Python lack."""
 
 
+def extract_commit(directory: Path, commit: str, *paths: str) -> None:
+    """Extract ``paths`` of a commit into ``directory``. Raises `subprocess.CalledProcessError` if it is missing."""
+    archive = subprocess.run(["git", "-C", str(_ROOT), "archive", commit, *paths], capture_output=True, check=True)
+    with tarfile.open(fileobj=BytesIO(archive.stdout)) as files:
+        files.extractall(directory, filter="data")
+
+
 def released_sources(directory: Path, commit: str = RELEASED) -> Path:
     """Extract a release's packages into ``directory``. Skips the test if the commit is missing."""
+    facade = () if commit in {RELEASED, LAST_AT_BASE_LEVEL} else ("synod",)
     try:
-        archive = subprocess.run(
-            ["git", "-C", str(_ROOT), "archive", commit, "replica", "deploy", "bench"], capture_output=True, check=True
-        ).stdout
+        extract_commit(directory, commit, "replica", "deploy", "bench", *facade)
     except (OSError, subprocess.CalledProcessError) as error:
         pytest.skip(f"release {commit} is not in this checkout's history: {error}")
-    with tarfile.open(fileobj=BytesIO(archive)) as sources:
-        sources.extractall(directory, filter="data")
     return directory
 
 

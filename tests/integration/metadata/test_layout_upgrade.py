@@ -7,7 +7,7 @@ import pytest
 
 from replica.metadata.storage.keys import LAYOUT
 from tests.support.local_store import lasting_tmp_path  # noqa: F401
-from tests.support.releases import PREVIOUS, released_sources
+from tests.support.releases import LAST_AT_LEVEL_2, released_sources
 from tests.support.trainings import Workstation, stop_local_replica
 
 pytestmark = [pytest.mark.peers, pytest.mark.timeout(600)]
@@ -70,7 +70,7 @@ def lab(tmp_path):
 
 def test_two_releases_share_a_store_until_a_killed_and_resumed_upgrade(lab, tmp_path):
     lab.store.put("started", b"by this release")
-    old = lab.start(OLD_TRAINING, PYTHONPATH=str(released_sources(tmp_path / "0.3.0", PREVIOUS)))
+    old = lab.start(OLD_TRAINING, PYTHONPATH=str(released_sources(tmp_path / "0.3.0", LAST_AT_LEVEL_2)))
     old_run = int(old.read_line())
     new = lab.start(NEW_TRAINING)
     new_run = int(new.read_line())

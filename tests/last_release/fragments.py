@@ -1,0 +1,72 @@
+"""Runs examples of the release's manual that its own tests do not. The runner copies this file beside those tests."""
+
+import os
+import re
+
+import pytest
+
+import synod
+from tests.support.docs import DOCS
+from tests.support.local_store import lasting_tmp_path  # noqa: F401 - a fixture
+from tests.support.trainings import stop_local_replica
+
+
+@pytest.fixture
+def run_example(tmp_path, monkeypatch):
+    """Return a function that runs the first Python block of a page that contains ``text``, and returns its names."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("SYNOD_HOME", str(tmp_path))
+    monkeypatch.setenv("SYNOD_DATA_CACHE", str(tmp_path / "cache"))
+    monkeypatch.setenv("SYNOD_ENDPOINTS", "local:")
+    for name in ("checkpoint.pt", "last.pt", "model.pt", *(f"epoch-{epoch}.pt" for epoch in range(4))):
+        (tmp_path / name).write_text(name)
+
+    def run_example(page, text, **names):
+        blocks = re.findall(r"```python\n(.*?)```", (DOCS / page).read_text(), re.DOTALL)
+        names["synod"] = synod
+        exec(next(block for block in blocks if text in block), names)
+        return names
+
+    yield run_example
+    stop_local_replica(tmp_path / "store")
+
+
+def test_the_readme_logs_a_run_and_promotes_a_model(run_example):
+    run_example("../README.md", "log_metrics")
+    names = run_example("../README.md", "log_model")
+    assert names["path"].read_text() == "checkpoint.pt"
+    assert list(names["frame"]["metrics.loss"]) == [0.01]
+
+
+def test_the_readme_commits_a_transaction(run_example, monkeypatch, capsys):
+    connect = synod.connect
+    monkeypatch.setattr(synod, "connect", lambda _cluster: connect())
+    run_example("../README.md", "store.txn")
+    assert capsys.readouterr().out.startswith("b'runs/1/state' b'finished'")
+
+
+def test_the_tracking_guide_moves_an_alias_and_finds_the_best_run(run_example):
+    with synod.start_run("best", experiment="mnist", params={"lr": 0.1, "optimizer": "adam"}) as run:
+        run.log_metrics({"acc": 0.95})
+        for _ in range(2):
+            run.log_model("model.pt", name="classifier")
+        run_example("how-to/tracking.md", "set_alias", run=run)
+    assert synod.download("classifier@production").read_text() == "checkpoint.pt"
+    assert list(run_example("how-to/tracking.md", "nlargest")["frame"]["name"]) == ["best"]
+
+
+def test_a_slurm_job_logs_from_its_checkpoint_on(run_example, monkeypatch):
+    monkeypatch.setenv("SLURM_JOB_ID", "7")
+    training = {"load_checkpoint": lambda: 9400, "train_step": lambda: 0.5, "save_checkpoint": lambda *_: None}
+    run = run_example("how-to/compute-cluster.md", "SLURM_JOB_ID", os=os, **training)["run"]
+    with synod.connect() as store:
+        assert [point.step for point in synod.Metadata(store).metric(run.id, "loss")] == list(range(9400, 10_000))
+
+
+def test_only_the_last_checkpoints_are_kept(run_example):
+    with synod.start_run() as run:
+        for epoch in range(4):
+            run_example("how-to/space.md", "keep=", run=run, epoch=epoch)
+    with synod.connect() as store:
+        files = set(synod.Metadata(store).files(run.id))
+    assert {name for name in files if name.endswith(".pt")} == {"last.pt", "epoch-1.pt", "epoch-2.pt", "epoch-3.pt"}
