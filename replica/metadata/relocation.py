@@ -20,18 +20,17 @@ from replica.metadata.assets.stored_files import StorageOptions, map_in_threads,
 from replica.metadata.backend import Backend
 from replica.metadata.errors import InvalidValue
 from replica.metadata.mlflow.mapping import ARTIFACT_URI
-from replica.metadata.mlflow.models.mapping import DETAILS
-from replica.metadata.model import OBJECT_BYTES_MAX, RESERVED, AnyObject, Artifact
+from replica.metadata.model import DETAILS_PROPERTY, OBJECT_BYTES_MAX, RESERVED, AnyObject, Artifact
 from replica.metadata.objects.file_registry import Registration, Release, path_of
 from replica.metadata.storage.addresses import root_uri, split_address
 from replica.metadata.storage.codec import decode_address, decode_object, encode
-from replica.metadata.storage.file_paths import GROUP_BYTES, to_location
+from replica.metadata.storage.file_paths import to_location
 from replica.metadata.storage.keys import LAYOUT_3
 from replica.metadata.storage.transaction import TransactionBuilder
 
 BATCH_OBJECTS: Final = 16
 
-_NESTED_URIS: Final = {MANIFEST: ("external_uri",), DETAILS: ("source", "storage_location", "artifact_uri")}
+_NESTED_URIS: Final = {MANIFEST: ("external_uri",), DETAILS_PROPERTY: ("source", "storage_location", "artifact_uri")}
 
 
 class RelocationReport(msgspec.Struct, kw_only=True):
@@ -116,7 +115,7 @@ class Relocation:
                     txn.put(key, value)
 
         async for page in self._db.scan_prefix(prefix, self._db.newest_revision):
-            keys = [item.key for item in page if item.key[len(prefix) :][:GROUP_BYTES] not in unmoved and moved(item)]
+            keys = [item.key for item in page if self._db.keys.file_group(item.key) not in unmoved and moved(item)]
             for begin in range(0, len(keys), BATCH_OBJECTS):
                 batch = keys[begin : begin + BATCH_OBJECTS]
                 await self._db.transact(None, partial(build, batch), prefetch=batch)

@@ -12,6 +12,7 @@ from replica.client import KeyValue
 from replica.metadata.arguments import as_dict, as_text, as_tuple, one_of
 from replica.metadata.errors import InvalidValue, TypeConflict, UnknownType, missing_object
 from replica.metadata.model import (
+    ASSET_KINDS,
     BESTS,
     DATASET_REFERENCE_TYPE,
     EXPERIMENT,
@@ -55,6 +56,7 @@ _BUILT_IN: Final[dict[str, tuple[Kind, dict[str, type], str]]] = {
     DATASET_REFERENCE_TYPE: ("artifact", {}, "a data set that a run logged as an input through MLflow's API"),
     LOGGED_MODEL_TYPE: ("artifact", {}, "a model that was logged through MLflow's API"),
     REGISTERED_MODEL_TYPE: ("context", {}, "the description and tags of a registered model"),
+    **{RESERVED + kind: ("artifact", {}, f"versions of a {kind}") for kind in ASSET_KINDS},
 }
 
 
@@ -238,7 +240,7 @@ class TypeCatalog:
 
     async def types_at(self, revision: int, kind: Kind | None = None) -> list[TypeDef]:
         """Return all types at a revision."""
-        prefix = self._keys.types + (one_of(kind, "a kind", KINDS)[:1].encode() if kind is not None else b"")
+        prefix = self._keys.types if kind is None else self._keys.types_of(kind)
         return [decode_type(item) for item in await self._db.read_prefix(prefix, revision)]
 
     async def type_at(self, revision: int, name: str, kind: Kind | None = None) -> TypeDef:

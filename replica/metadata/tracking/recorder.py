@@ -15,6 +15,7 @@ import msgspec
 
 from replica.client import Options
 from replica.metadata.arguments import as_dict, as_text, id_of
+from replica.metadata.assets.aliases import model_aliases
 from replica.metadata.errors import InvalidValue
 from replica.metadata.lifecycle.records import Header
 from replica.metadata.metrics.names import flatten_metric
@@ -30,7 +31,6 @@ from replica.metadata.tracking.file_queue import FileQueue
 from replica.metadata.tracking.files import UnusableSource, UploadFailed, as_path, store_files, validate_artifact_name
 from replica.metadata.tracking.records import Input, LoggedFile, Params, Points, Tags
 from replica.metadata.tracking.redaction import REDACTED, redact
-from replica.metadata.tracking.registry import model_aliases
 from replica.metadata.tracking.settings import logger
 from replica.metadata.tracking.spool import LogKind, LogWriter
 
