@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 from replica.client.errors import Indefinite, Unavailable
@@ -12,6 +13,8 @@ from replica.metadata.lifecycle.attempts import find_run
 from replica.metadata.lifecycle.records import Header
 from replica.metadata.tracking.recovery import SpooledRun, spooled_runs, upload_run
 from replica.metadata.tracking.settings import logger
+from replica.metadata.tracking.spool import logs_in
+from replica.ownership.process import Liveness
 
 
 async def recover_attempts(
@@ -63,6 +66,17 @@ async def upload_own_attempts(backend: Backend, own: Header, storage_options: Ma
     if identity:
         logger.warning("no rank 0 used this key, so the spool became run %s. Pass rank=0 to log it live", identity)
     return identity
+
+
+def find_live_spool(own: Header) -> tuple[Header, Path] | None:
+    """Return the header and the directory of a live process on this host that has the run and the rank of ``own``."""
+    for spooled, header in _spools(own):
+        refs = header.id, header.attempt and header.attempt.run
+        same_rank = header.attempt is None or own.attempt is None or header.attempt.launch == own.attempt.launch
+        is_alive = any(log.liveness() is Liveness.ALIVE for log in logs_in(spooled.directory))
+        if header.url == own.url and own.ref in refs and same_rank and is_alive:
+            return header, spooled.directory
+    return None
 
 
 def _spools(own: Header) -> list[tuple[SpooledRun, Header]]:

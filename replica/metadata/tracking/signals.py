@@ -5,11 +5,10 @@ from __future__ import annotations
 import functools
 import os
 import signal
+import sys
 import threading
 from types import FrameType, TracebackType
 from typing import Any, Final, Protocol
-
-from replica.client.forking import GUARD
 
 TERMINATION_TIMEOUT_S: Final = 10.0
 """How long the default action of SIGTERM waits for a store that does not answer; schedulers usually allow 30 s."""
@@ -20,6 +19,8 @@ _getsignal: Final = getattr(signal, "_signal", signal).getsignal
 
 class Listener(Protocol):
     """The owner or a worker of a run."""
+
+    pid: int
 
     def on_sigterm(self) -> None:
         """Record the signal. The process may continue."""
@@ -36,14 +37,16 @@ class _Handler:
         self.previous = previous
 
     def __call__(self, number: int, frame: FrameType | None) -> None:
-        for each in list(self._listeners):
+        # A fork in C code skips the hooks that drop the parent's listeners.
+        listeners = [each for each in self._listeners if each.pid == os.getpid()]
+        for each in listeners:
             each.on_sigterm()
         if callable(self.previous):
             self.previous(number, frame)
         elif _getsignal(number) is self:  # otherwise a later handler of the application has chained to this one
             signal.signal(number, signal.SIG_DFL)
             try:
-                for each in self._listeners[::-1]:
+                for each in reversed(listeners):
                     each.before_death()
             finally:
                 os.kill(os.getpid(), number)
@@ -56,7 +59,10 @@ class SigtermWatch:
     def __init__(self) -> None:
         self._listeners: list[Listener] = []
         self._seen: Any = None
-        GUARD.register(self._reset_after_fork)
+        self._forking: set[int] = set()
+        """The threads that have blocked the signal for the duration of a fork."""
+        if sys.platform != "win32":
+            os.register_at_fork(before=self._block, after_in_parent=self._unblock, after_in_child=self._reset_in_child)
 
     def add(self, listener: Listener) -> None:
         """Notify a listener from now on."""
@@ -87,10 +93,26 @@ class SigtermWatch:
             signal.signal(signal.SIGTERM, current.previous)
             self._seen = None
 
-    def _reset_after_fork(self) -> None:
-        """After a fork, in the child: the runs are the parent's."""
+    def _block(self) -> None:
+        """Defer a new child's SIGTERM until it has its own handler. Python discards one that arrives during the fork."""
+        handled = self._listeners or isinstance(_getsignal(signal.SIGTERM), _Handler)
+        if handled and signal.SIGTERM not in signal.pthread_sigmask(signal.SIG_BLOCK, ()):
+            self._forking.add(threading.get_ident())
+            signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+
+    def _unblock(self) -> None:
+        if threading.get_ident() in self._forking:
+            self._forking.remove(threading.get_ident())
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
+
+    def _reset_in_child(self) -> None:
+        """The runs are the parent's, and so is the event loop that the wakeup descriptor reports signals to."""
+        if self._listeners:
+            signal.set_wakeup_fd(-1)
         self._listeners.clear()
+        self._forking &= {threading.get_ident()}
         self.uninstall()
+        self._unblock()
 
 
 SIGTERM: Final = SigtermWatch()

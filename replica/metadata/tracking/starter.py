@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import socket
+import sys
 import uuid
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
 
 import msgspec
 from msgspec.structs import replace
 
+from replica.client.errors import SynodError
 from replica.metadata.backend import Backend
 from replica.metadata.lifecycle.attempts import AttemptStarter
 from replica.metadata.lifecycle.creation import create_run, prepare_run
@@ -19,7 +22,7 @@ from replica.metadata.lifecycle.states import read_owned_run
 from replica.metadata.model import Execution, now_ms
 from replica.metadata.objects import staging
 from replica.metadata.storage.keys import EdgeCode
-from replica.metadata.tracking.handover import recover_attempts
+from replica.metadata.tracking.handover import find_live_spool, recover_attempts
 from replica.metadata.tracking.heartbeat import Heartbeat
 from replica.metadata.tracking.owner import Owner
 from replica.metadata.tracking.ranks import is_worker, wait_to_join
@@ -66,8 +69,14 @@ class RunStarter:
             header = replace(header, attempt=attempt, format=ATTEMPT_FORMAT)
         if spec.deferrable:
             self._begin = replace(spec.begin, external_id=str(header.ref))
-        joins = attempt is not None and await is_worker(backend, attempt)
-        role = await (self._join(header) if joins else self._own(header))
+        role: Owner | Participant
+        if _is_importing_parent_script() and (found := find_live_spool(replace(header, id=spec.resumed or 0))):
+            handle = RunHandle(found[0], spec.config, socket.gethostname(), str(found[1]))
+            role = Participant(handle, await self._try_read(handle.header))
+        elif attempt is not None and await is_worker(backend, attempt):
+            role = await self._join(header)
+        else:
+            role = await self._own(header)
         if (attempt := role.header.attempt) is None:
             return role, self._first_step
         return role, attempt.step if attempt.first_step is None else attempt.first_step
@@ -82,6 +91,12 @@ class RunStarter:
             begin = replace(self._begin, time_ms=header.attempt.time_ms)
             header = replace(header, begin=begin, attempt=replace(header.attempt, params=dict(spec.params)))
         return Participant(RunHandle(header, spec.config, socket.gethostname(), ""), self._execution, is_rank=True)
+
+    async def _try_read(self, header: Header) -> Execution | None:
+        with suppress(SynodError):
+            if isinstance(header.ref, int) and isinstance(run := await self._backend.reader.get(header.ref), Execution):
+                return run
+        return None
 
     async def _own(self, header: Header) -> Owner:
         spec, heartbeat = self._spec, self._heartbeat
@@ -130,3 +145,9 @@ class RunStarter:
             await staging.roll_back(backend.db, run.id)
         self._execution = run
         return replace(header, id=run.id, created_ms=run.create_time_ms, turn=fence, store=backend.files.identity.id)
+
+
+def _is_importing_parent_script() -> bool:
+    """Return True while a spawned child repeats its parent's top-level statements, which must not resume its run."""
+    module = sys.modules.get("multiprocessing.process")
+    return module is not None and getattr(module.current_process(), "_inheriting", False)
