@@ -11,6 +11,8 @@ from replica.client.errors import Indefinite, Unavailable
 from replica.metadata.backend import Backend
 from replica.metadata.lifecycle.attempts import find_run
 from replica.metadata.lifecycle.records import Header
+from replica.metadata.tracking.independent import resumes_by_id
+from replica.metadata.tracking.launch import same_launch
 from replica.metadata.tracking.recovery import SpooledRun, spooled_runs, upload_run
 from replica.metadata.tracking.settings import logger
 from replica.metadata.tracking.spool import logs_in
@@ -48,7 +50,7 @@ def _may_precede(spooled: SpooledRun, header: Header, own: Header) -> bool:
     attempt = header.attempt
     if attempt is None or own.attempt is None or (header.url, header.ref) != (own.url, own.ref):
         return False
-    waits_for_own = attempt.launch.name == own.attempt.launch.name and spooled.status in {"running", "unknown"}
+    waits_for_own = same_launch(attempt.launch, own.attempt.launch) and spooled.status in {"running", "unknown"}
     return not (attempt.launch.rank and waits_for_own) and attempt.time_ms < own.attempt.time_ms
 
 
@@ -56,15 +58,17 @@ async def upload_own_attempts(backend: Backend, own: Header, storage_options: Ma
     """Upload the spools of an independent task, oldest first. Returns the run's id, or 0 if its own spool stays."""
     identity = 0
     with suppress(Unavailable, Indefinite, OSError):  # the worker has warned that its spool stays
+        if by_id := resumes_by_id(own):
+            await recover_attempts(backend, own, storage_options)
         for spooled, header in _spools(own):
-            if (header.url, header.ref) == (own.url, own.ref):
+            if header.key == own.key or (not by_id and (header.url, header.ref) == (own.url, own.ref)):
                 if header.attempt is None or not header.attempt.launch.rank:
                     return 0
                 await upload_run(backend, spooled, storage_options=storage_options, independent=True)
                 if header.key == own.key and spooled.status == "uploaded":
                     identity = spooled.id
     if identity:
-        logger.warning("no rank 0 used this key, so the spool became run %s. Pass rank=0 to log it live", identity)
+        logger.warning("no rank 0 came, so the spool was uploaded to run %s. Pass rank=0 to log it live", identity)
     return identity
 
 

@@ -1,4 +1,4 @@
-"""Independent tasks: processes with a rank other than 0 whose key no rank 0 uses, as in a sweep under ``srun``.
+"""Independent tasks: ranks other than 0 whose rank 0 never comes, as in a sweep under ``srun``.
 
 While such a task runs, it looks like a rank whose rank 0 is slow, so it spools. Once it has ended, its attempt is
 started on its behalf, and its spool joins that attempt like any rank's.
@@ -14,21 +14,48 @@ from replica.metadata.errors import RunLost
 from replica.metadata.lifecycle.attempts import AttemptStarter, find_run, read_attempts
 from replica.metadata.lifecycle.creation import prepare_run
 from replica.metadata.lifecycle.records import Header
-from replica.metadata.lifecycle.states import end_run, require_owned_run
+from replica.metadata.lifecycle.states import end_run, read_owned_run, require_owned_run
+from replica.metadata.model import RUNNING, Execution
 from replica.metadata.objects.params import batches, write_params
 from replica.metadata.storage.transaction import TransactionBuilder
+from replica.metadata.tracking import ranks
+from replica.metadata.tracking.launch import same_launch
+from replica.metadata.tracking.recorder import SIGNAL_TAG
+
+
+def resumes_by_id(header: Header) -> bool:
+    """Return True if a process has asked for a run by its id, and has its rank only from the environment.
+
+    A rank 0 that does so needs the store at its start, so it cannot be waiting in a spool.
+    """
+    return header.attempt is not None and isinstance(header.attempt.run, int) and not header.attempt.launch.explicit
+
+
+async def is_alone(backend: Backend, header: Header) -> bool:
+    """Return True for a rank that has not joined its run, and has no attempt to join or to wait for."""
+    attempt = header.attempt
+    if header.id or attempt is None or not attempt.launch.rank:
+        return False
+    run, revision = await find_run(backend, attempt.run)
+    attempts = [] if run is None else await read_attempts(backend, run.id, revision)
+    for stored in attempts:
+        shares_launch = same_launch(attempt.launch, stored.launch) and stored.launch.rank != attempt.launch.rank
+        if isinstance(attempt.run, str):
+            if shares_launch or not stored.launch.rank:  # a key that a rank 0 has ever used is not a task's own
+                return False
+        elif shares_launch:
+            # Launches may look alike. A peer starts with this rank; a predecessor has first waited for rank 0.
+            margin_ms = 1000 * ranks.JOIN_TIMEOUT_S if stored.launch.rank else 0
+            is_live = stored is attempts[-1] and isinstance(run, Execution) and run.state == RUNNING
+            if attempt.launch.unique or is_live or stored.time_ms > attempt.time_ms - margin_ms:
+                return False
+    return True
 
 
 async def replay_attempt(backend: Backend, header: Header) -> None:
-    """Do what rank 0 would have done: start the attempt, and write its parameters and its result. Idempotent."""
+    """Do what rank 0 would have done: start the attempt, and write its parameters, tags and result. Idempotent."""
     attempt = header.attempt
-    if header.id or header.begin is None or attempt is None or not attempt.launch.rank:
-        return
-    run, revision = await find_run(backend, attempt.run)
-    for stored in [] if run is None else await read_attempts(backend, run.id, revision):
-        is_peer = stored.launch.name == attempt.launch.name and stored.launch.rank != attempt.launch.rank
-        if is_peer or not stored.launch.rank:
-            return
+    assert attempt is not None
     started = await AttemptStarter(backend, header, await prepare_run(backend, None)).start()
     with suppress(RunLost):  # a later attempt has resumed the run
         for batch in batches(attempt.params):
@@ -38,5 +65,8 @@ async def replay_attempt(backend: Backend, header: Header) -> None:
                 write_params(backend.db, txn, started.id, batch)
 
             await backend.db.transact("log parameters", write)
+        await read_owned_run(backend, started)
+        await backend.tags.tag(started.id, {SIGNAL_TAG: None})
+        await backend.tags.tag(started.id, {} if header.begin is None else header.begin.tags)
         if attempt.end is not None:
             await end_run(backend, started.id, attempt.end.state, attempt.end.error, fence=started.turn)

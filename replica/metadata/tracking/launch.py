@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from pathlib import PurePath
 from typing import Final
@@ -11,6 +12,9 @@ from replica.metadata.lifecycle.records import Launch
 from replica.metadata.properties import validate_name
 
 RANK_DIGITS_MAX: Final = 9
+
+_SLURM_LAUNCH: Final = re.compile(r"slurm \S+ \d+ \S*")
+"""The name of a launch that only Slurm describes: the job, its restart count, and the job step if there is one."""
 
 
 def validate_label(what: str, label: object) -> str:
@@ -29,7 +33,7 @@ def detect_launch(environment: Mapping[str, str], rank: int | None = None, attem
         restarts[storable_text(f"slurm {job}")] = _number(environment, "SLURM_RESTART_COUNT")
     if "TORCHELASTIC_RUN_ID" not in environment:
         parts = [environment.get("SLURM_STEP_ID", "")]
-        unique = bool(job and parts[0]) and _number(environment, "SLURM_PROCID") == rank
+        unique = bool(job and parts[0]) and _number(environment, "SLURM_PROCID") == rank and not _is_mpi(environment)
     else:
         parts, unique = [environment["TORCHELASTIC_RUN_ID"], environment.get("MASTER_PORT", "")], False
         # Each node's agent counts its own restarts and has its own random directory, so nodes disagree on both.
@@ -50,10 +54,25 @@ def detect_launch(environment: Mapping[str, str], rank: int | None = None, attem
     )
 
 
+def same_launch(own: Launch, other: Launch) -> bool:
+    """Return True if a rank may belong to another process's launch.
+
+    The job step identifies a launch only if ``srun`` has numbered the rank. ``mpirun`` starts its first node's ranks
+    outside any step, and a script may call ``srun`` once for each node.
+    """
+    spans_steps = not own.unique and all(_SLURM_LAUNCH.fullmatch(launch.name) for launch in (own, other))
+    return own.name == other.name or (spans_steps and own.restarts == other.restarts)
+
+
+def _is_mpi(environment: Mapping[str, str]) -> bool:
+    """Return True under ``mpirun``, whose ranks inherit Slurm's task number from their node's daemon."""
+    return "OMPI_COMM_WORLD_RANK" in environment and environment.get("OMPI_COMM_WORLD_SIZE") != "1"
+
+
 def _rank(environment: Mapping[str, str]) -> int:
     if "RANK" in environment and ("WORLD_SIZE" in environment or "TORCHELASTIC_RUN_ID" in environment):
         return _number(environment, "RANK")  # alone, the name may mean anything, such as the rank of an adapter
-    if rank := _number(environment, "SLURM_PROCID") or _number(environment, "OMPI_COMM_WORLD_RANK"):
+    if rank := _number(environment, "OMPI_COMM_WORLD_RANK" if _is_mpi(environment) else "SLURM_PROCID"):
         return rank
     # Lightning's launcher sets no global rank. Distinct numbers that begin with 0 serve as well.
     stride = _number(environment, "WORLD_SIZE")

@@ -25,6 +25,7 @@ from replica.metadata.lifecycle.records import Attempt, Header
 from replica.metadata.lifecycle.resume import already_complete
 from replica.metadata.model import COMPLETE, RUNNING, Execution
 from replica.metadata.storage.transaction import TransactionBuilder
+from replica.metadata.tracking.launch import same_launch
 from replica.metadata.tracking.settings import logger
 from replica.platforms import now
 
@@ -70,7 +71,7 @@ async def _wait_for_rank_0(backend: Backend, attempt: Attempt) -> bool:
         if not isinstance(run, Execution) or (run.state == COMPLETE and not attempt.reopen):
             return True  # `join_attempt` decides, and has the errors
         for latest in (await read_attempts(backend, run.id, revision))[-1:]:
-            is_current = latest.launch.name == attempt.launch.name and (attempt.launch.unique or run.state == RUNNING)
+            is_current = same_launch(attempt.launch, latest.launch) and (attempt.launch.unique or run.state == RUNNING)
             if not latest.launch.rank and (is_current or restarts_since(attempt.launch, latest.launch) < 0):
                 return True
         if now() >= deadline:
@@ -112,7 +113,6 @@ async def join_attempt(backend: Backend, header: Header, *, replay: bool = False
     rank = attempt.launch.rank
     not_started = AttemptNotStarted(
         f"rank 0 has not started the attempt of rank {rank}. If this process trains on its own, pass rank=0"
-        + ("; upload what it has logged with `synod md sync --independent`" if replay and header.begin else "")
     )
     run, _ = await find_run(backend, attempt.run)
     if run is None:
@@ -125,11 +125,16 @@ async def join_attempt(backend: Backend, header: Header, *, replay: bool = False
         await txn.require_object(backend.keys, run.id)
         claims = {item.key: item.value.decode() for item in await txn.get_prefix(prefix)}
         attempts = await read_attempts(backend, run.id, txn.revision)
-        if own := next((stored for stored in attempts if claims.get(claim_key(stored.key)) == header.key), None):
-            return own
+        for stored in attempts:
+            if header.key == claims.get(claim_key(stored.key)) or (
+                header.key == stored.key and stored.fence is not None
+            ):
+                return stored
         candidates = attempts
         if not replay and not attempt.launch.unique:
             candidates = attempts[-1:] if run.state in {RUNNING, COMPLETE} else []
+            if run.state == COMPLETE and attempt.reopen:  # an earlier job step may have completed it
+                candidates = [stored for stored in candidates if stored.launch.name == attempt.launch.name]
         candidates = [stored for stored in candidates if replay or not stored.launch.rank]
         chosen = _choose(
             attempt, [stored for stored in candidates if claim_key(stored.key) not in claims], replay=replay
@@ -146,7 +151,8 @@ async def join_attempt(backend: Backend, header: Header, *, replay: bool = False
 
 
 def _choose(attempt: Attempt, unclaimed: list[StoredAttempt], *, replay: bool) -> StoredAttempt | None:
-    same_launch = [stored for stored in unclaimed if stored.launch.name == attempt.launch.name]
+    matches = [stored for stored in unclaimed if same_launch(attempt.launch, stored.launch)]
+    matches = [stored for stored in matches if stored.launch.name == attempt.launch.name] or matches
     if replay:
-        return min(same_launch, key=lambda stored: abs(stored.time_ms - attempt.time_ms), default=None)
-    return same_launch[-1] if same_launch else None
+        return min(matches, key=lambda stored: abs(stored.time_ms - attempt.time_ms), default=None)
+    return matches[-1] if matches else None

@@ -13,12 +13,14 @@ import msgspec
 from replica.client.errors import Indefinite, SynodError, Unavailable
 from replica.metadata.backend import Backend
 from replica.metadata.errors import WrongLayout
-from replica.metadata.lifecycle.records import End, Header
+from replica.metadata.lifecycle.records import Attempt, End, Header
 from replica.metadata.lifecycle.states import end_run
 from replica.metadata.model import FAILED, LEASE_ENDED, Execution
 from replica.metadata.tracking.files import UploadFailed
-from replica.metadata.tracking.independent import replay_attempt
+from replica.metadata.tracking.independent import is_alone, replay_attempt, resumes_by_id
+from replica.metadata.tracking.launch import same_launch
 from replica.metadata.tracking.log_liveness import recorded_writer
+from replica.metadata.tracking.ranks import AttemptNotStarted
 from replica.metadata.tracking.records import Cursor
 from replica.metadata.tracking.settings import spool_root
 from replica.metadata.tracking.spool import HEADER_FILE, Log, logs_in
@@ -78,10 +80,10 @@ def spooled_runs(paths: Iterable[Path] = (), *, assume_dead: bool = False) -> li
 
 def _order_attempts(found: list[SpooledRun]) -> list[SpooledRun]:
     """Sort runs for upload, and mark the attempts that are superseded."""
-    owners: dict[tuple[int | str, str], list[int]] = {}
+    owners: dict[int | str, list[Attempt]] = {}
     for run in found:
         if run.header is not None and (attempt := run.header.attempt) is not None and not attempt.launch.rank:
-            owners.setdefault((attempt.run, attempt.launch.name), []).append(attempt.time_ms)
+            owners.setdefault(attempt.run, []).append(attempt)
     ordered = sorted(found, key=lambda run: _upload_order(run, owners))
     resumed: set[int | str] = set()
     for run in reversed(ordered):
@@ -129,13 +131,13 @@ def _inspect(directory: Path, *, assume_dead: bool = False) -> SpooledRun:
     return run
 
 
-def _upload_order(run: SpooledRun, owners: Mapping[tuple[int | str, str], list[int]]) -> tuple[int, int]:
+def _upload_order(run: SpooledRun, owners: Mapping[int | str, list[Attempt]]) -> tuple[int, int]:
     """Sort by start time, with each rank right after the rank 0 of its launch."""
     attempt = None if run.header is None else run.header.attempt
     if attempt is None:
         return _started_ms(run), 0
-    starts = owners.get((attempt.run, attempt.launch.name), [attempt.time_ms])
-    return min(starts, key=lambda time_ms: abs(time_ms - attempt.time_ms)), attempt.launch.rank
+    starts = [each.time_ms for each in owners.get(attempt.run, ()) if same_launch(attempt.launch, each.launch)]
+    return min(starts or [attempt.time_ms], key=lambda time_ms: abs(time_ms - attempt.time_ms)), attempt.launch.rank
 
 
 def _started_ms(run: SpooledRun) -> int:
@@ -153,7 +155,7 @@ async def upload_run(
 ) -> None:
     """Upload a waiting run and delete what is committed. Problems are recorded in ``run``, and its logs stay.
 
-    With ``independent``, a rank that has not joined its run owns it, unless a rank 0 has ever done so.
+    With ``independent``, a rank that `is_alone` starts its own attempt, as one that `resumes_by_id` always does.
 
     Raises:
         Unavailable, Indefinite: the store does not answer.
@@ -169,9 +171,10 @@ async def upload_run(
         on_transfer=on_transfer,
     )
     on_success: Literal["unknown", "uploaded"] = "unknown" if run.status == "unknown" else "uploaded"
-    run.status = "failed"
+    run.status, alone = "failed", False
     try:
-        if independent and on_success == "uploaded":
+        alone = on_success == "uploaded" and await is_alone(backend, run.header)
+        if alone and (independent or resumes_by_id(run.header)):
             await replay_attempt(backend, run.header)
         complete = [await _upload_log(uploader, log, run) for log in logs_in(run.directory)]
         found = await backend.reader.get(uploader.header.id)
@@ -180,6 +183,14 @@ async def upload_run(
     except (Unavailable, Indefinite):
         run.status = "waiting"
         raise
+    except AttemptNotStarted:
+        remedy = "delete this one: synod md sync --discard"
+        if alone and not (independent or run.superseded):
+            remedy = "and this process trained on its own: synod md sync --independent"
+        run.problems.append(
+            "rank 0 has not started the attempt of this rank. If it has left a spool on another node, upload that "
+            f"first. If it never ran, {remedy} {shlex.quote(str(run.directory))}"
+        )
     except SynodError as error:
         run.problems.append(error.reason)
     finally:

@@ -80,7 +80,7 @@ class Run:
     @property
     def id(self) -> int:
         """The execution's id; 0 while a run that started without the store has not reached it."""
-        return self._role.header.id
+        return ref if isinstance(ref := self.ref, int) else 0
 
     @property
     def ref(self) -> int | str:

@@ -94,7 +94,7 @@ class SigtermWatch:
             self._seen = None
 
     def _block(self) -> None:
-        """Defer a new child's SIGTERM until it has its own handler. Python discards one that arrives during the fork."""
+        """Defer a child's SIGTERM until it has its own handler. Python discards one that arrives during the fork."""
         handled = self._listeners or isinstance(_getsignal(signal.SIGTERM), _Handler)
         if handled and signal.SIGTERM not in signal.pthread_sigmask(signal.SIG_BLOCK, ()):
             self._forking.add(threading.get_ident())

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
 import sys
 import uuid
@@ -22,8 +23,10 @@ from replica.metadata.lifecycle.states import read_owned_run
 from replica.metadata.model import Execution, now_ms
 from replica.metadata.objects import staging
 from replica.metadata.storage.keys import EdgeCode
+from replica.metadata.tracking.flusher import ANSWER_TIMEOUT_S
 from replica.metadata.tracking.handover import find_live_spool, recover_attempts
 from replica.metadata.tracking.heartbeat import Heartbeat
+from replica.metadata.tracking.independent import is_alone
 from replica.metadata.tracking.owner import Owner
 from replica.metadata.tracking.ranks import is_worker, wait_to_join
 from replica.metadata.tracking.recorder import RunConfig
@@ -87,10 +90,22 @@ class RunStarter:
             header = await wait_to_join(self._backend, header)
         if header.id:
             self._execution = await read_owned_run(self._backend, header)
-        elif spec.deferrable and header.attempt is not None:
+        elif header.attempt is not None:
+            self._execution = await self._try_read(header)
             begin = replace(self._begin, time_ms=header.attempt.time_ms)
             header = replace(header, begin=begin, attempt=replace(header.attempt, params=dict(spec.params)))
         return Participant(RunHandle(header, spec.config, socket.gethostname(), ""), self._execution, is_rank=True)
+
+    async def take_over(self, rank: Participant) -> Owner | Participant:
+        """Make a rank the owner of the run that it resumes, unless its rank 0 has come. Its earlier records follow."""
+        if not await is_alone(self._backend, rank.header):
+            return rank
+        worker, owner = rank.worker(), await self._own(rank.header)
+        if worker.terminated:
+            owner.on_sigterm()
+        await owner.flusher.flush_briefly(ANSWER_TIMEOUT_S)
+        await asyncio.to_thread(worker.release)
+        return owner
 
     async def _try_read(self, header: Header) -> Execution | None:
         with suppress(SynodError):

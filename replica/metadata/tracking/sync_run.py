@@ -18,6 +18,7 @@ from replica.metadata.store import AsyncMetadata
 from replica.metadata.tracking.owner import Owner
 from replica.metadata.tracking.run import Run
 from replica.metadata.tracking.signals import SIGTERM
+from replica.metadata.tracking.starter import RunStarter
 from replica.metadata.tracking.worker import Participant
 
 
@@ -52,6 +53,15 @@ class SyncRun:
         if self._run is None:
             raise WrongState("the run has not started; use it in a with block")
         return self._run
+
+    def _owning_if_alone(self) -> Run:
+        """Return the run for a call that a rank cannot make while it waits for rank 0, and that ends the wait."""
+        run = self._started
+        if isinstance(role := run._role, Participant) and role.may_take_over:
+            run._last_role = self._metadata.store.call(
+                lambda _store: RunStarter(run._backend, run._spec).take_over(role)
+            )
+        return run
 
     @property
     def execution(self) -> Execution:
@@ -139,7 +149,7 @@ class SyncRun:
         external_id: str | None = None,
     ) -> Output:
         """See `Run.add_output`."""
-        result = self._started._result
+        result = self._owning_if_alone()._result
         fields = {"role": role, "name": name, "uri": uri, "digest": digest, "external_id": external_id}
         return self._metadata.store.call(
             lambda _store: result.add_output(type, properties=properties, custom=custom, **fields)
@@ -147,21 +157,21 @@ class SyncRun:
 
     def set(self, *, properties: Mapping[str, Any] | None = None, custom: Mapping[str, Any] | None = None) -> None:
         """See `Run.set`."""
-        result, type_name = self._started._result, self._started.type
+        result, type_name = self._owning_if_alone()._result, self._started.type
         if properties and not result.knows("execution", type_name, properties):
             self._metadata.store.call(lambda _store: result.verify("execution", type_name, properties))
         self._started.set(properties=properties, custom=custom)
 
     def flush(self) -> None:
         """See `Run.flush`."""
-        if isinstance(role := self._started._role, Participant):
+        if isinstance(role := self._owning_if_alone()._role, Participant):
             role.worker().flush()
         elif not role.ended:
             self._metadata.store.call(lambda _store: role.flush())
 
     def complete(self) -> None:
         """See `Run.complete`."""
-        owner = self._started._owner
+        owner = self._owning_if_alone()._owner
         if queue := owner.pending_files():
             queue.wait()
         owner.record_completion()

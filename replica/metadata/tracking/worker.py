@@ -30,6 +30,7 @@ from replica.metadata.model import RUNNING, Artifact, Execution
 from replica.metadata.tracking.files import UploadFailed
 from replica.metadata.tracking.flusher import UPLOAD_EVERY_S, Flusher
 from replica.metadata.tracking.handover import upload_own_attempts
+from replica.metadata.tracking.independent import resumes_by_id
 from replica.metadata.tracking.recorder import Recorder, RunConfig
 from replica.metadata.tracking.records import Cursor
 from replica.metadata.tracking.result import end_for
@@ -215,6 +216,11 @@ class Participant:
         """The run's header, with its id once this process has joined."""
         return self.handle.header
 
+    @property
+    def may_take_over(self) -> bool:
+        """True for a rank that still waits for rank 0, and may resume the run without it."""
+        return self._is_rank and not self.header.id and resumes_by_id(self.header)
+
     def worker(self) -> Worker:
         """Return this process's worker. A pool unpickles the run for every task; all copies share one log."""
         key = self.pid, self.header.key
@@ -248,11 +254,11 @@ class Participant:
         return True
 
     async def upload_if_independent(self, backend: Backend) -> None:
-        """After `leave`: give a task whose rank 0 never came a run of its own."""
+        """After `leave`: start the attempt of a task whose rank 0 never came, and upload its spool."""
         header, config, _, _ = self.handle
         if header.attempt is None or header.id or config.offline:
             return
-        if not (header.attempt.launch.explicit or header.attempt.launch.distributed):
+        if resumes_by_id(header) or not (header.attempt.launch.explicit or header.attempt.launch.distributed):
             identity = await upload_own_attempts(backend, header, config.storage_options)
             self._handle, self.pending = self._handle._replace(header=replace(header, id=identity)), not identity
 

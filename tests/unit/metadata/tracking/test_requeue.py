@@ -236,6 +236,108 @@ def test_a_task_never_truncates_the_run_of_a_rank_0(job, become_task):
     assert (job.run.state, job.values(), len(spooled_runs())) == ("FAILED", [1, 1], 1)
 
 
+@pytest.fixture
+def become_rank(monkeypatch):
+    """Return a function that makes this process a rank of mpirun, in a job step or in the batch script."""
+
+    def become(rank, step=""):
+        for name, value in {"SLURM_JOB_ID": 7, "SLURM_STEP_ID": step, "OMPI_COMM_WORLD_RANK": rank}.items():
+            monkeypatch.setenv(name, str(value))
+
+    return become
+
+
+@pytest.mark.parametrize("offline", [False, True])
+def test_ranks_in_other_job_steps_join_the_attempt_of_their_mpirun(job, become_rank, monkeypatch, offline):
+    for launch, error in enumerate([PREEMPTED, None]):
+        with monkeypatch.context() as patch:
+            patch.setattr(ranks, "JOIN_TIMEOUT_S", 0)
+            become_rank(1, step=launch)
+            early = log(job.start(step=launch, offline=offline, exit_timeout_s=5), [launch] * 2)
+        become_rank(0)
+        leader = job.start(step=launch, offline=offline)
+        early.finish(error)
+        leader.finish(error)
+    assert job.sync() == []
+    assert (job.run.state, job.values(), spooled_runs()) == ("COMPLETE", [0, 1, 1], [])
+
+
+def test_a_task_of_srun_does_not_join_the_attempt_of_another_job_step(job, become_task, monkeypatch):
+    become_task(0)
+    job.start()
+    become_task(1)
+    monkeypatch.setenv("SLURM_STEP_ID", "1")
+    early = log(job.start(step=0), [1])
+    with pytest.raises(NotFound, match="rank 0 has not started"):
+        early.flush()
+    monkeypatch.setenv("SLURM_PROCID", "0")
+    with job.start(step=0):
+        early.finish()
+    assert (job.run.state, job.values()) == ("COMPLETE", [1])
+
+
+def test_a_rank_does_not_join_a_complete_job_step_that_its_rank_0_will_reopen(job, become_rank, monkeypatch):
+    become_rank(0, step=0)
+    job.start().finish()
+    become_rank(1, step=1)
+    monkeypatch.setattr(ranks, "JOIN_TIMEOUT_S", 0)
+    early = log(job.start(reopen=True), [1])
+    with pytest.raises(NotFound, match="rank 0 has not started"):
+        early.flush()
+    become_rank(0, step=1)
+    with job.start(reopen=True):
+        early.finish()
+    assert job.values() == [1]
+
+
+@pytest.mark.parametrize("flags", [[], ["--independent"]])
+def test_sync_advises_only_what_can_succeed(job, become_task, flags):
+    job.start().finish(PREEMPTED)
+    become_task(1)
+    log(job.start(exit_timeout_s=0.01), [2]).finish()
+    result = CliRunner().invoke(sync, flags)
+    assert (result.exit_code != 0, "--independent" in result.output) == (True, False)
+    assert CliRunner().invoke(sync, result.output.rpartition("synod md sync ")[2].split()).exit_code == 0
+    assert not spooled_runs()
+
+
+@pytest.mark.parametrize("key", [None, 17])
+@pytest.mark.parametrize("flushes", [False, True])
+def test_a_rank_alone_resumes_the_run_of_a_process_group(job, monkeypatch, key, flushes):
+    monkeypatch.setattr(ranks, "JOIN_TIMEOUT_S", 0)
+    monkeypatch.setenv("WORLD_SIZE", "3")
+    log(job.start(key=key, tags={"synod.signal": "SIGTERM"}), [0, 0]).finish(PREEMPTED)
+    for rank, step, error in [(1, 1, PREEMPTED), (2, None, None)]:
+        monkeypatch.setenv("RANK", str(rank))
+        options = {"step": step, "tags": {"by": str(rank)}, "exit_timeout_s": TIMEOUT_S if flushes else 0.01}
+        run = log(job.start(key=None, resume=job.run.id, **options), [rank])
+        if flushes:
+            run.flush()
+            assert (run.is_owner, job.run.state, job.values()[-1]) == (True, "RUNNING", rank)
+        log(run, [rank]).finish(error)
+    assert (job.run.state, job.values(), spooled_runs()) == ("COMPLETE", [0, 1, 1, 2, 2], [])
+    assert (job.md.tags(job.run)["by"], "synod.signal" in job.md.tags(job.run)) == ("2", False)
+
+
+def test_ranks_that_resume_without_rank_0_share_one_attempt(job, become_task):
+    job.start().finish(PREEMPTED)
+    runs = []
+    for rank in (1, 2):
+        become_task(rank)
+        runs.append(log(job.start(key=None, resume=job.run.id, step=0, exit_timeout_s=0.01), [rank], f"rank{rank}"))
+    for run in runs:
+        run.finish()
+    assert (job.run.state, job.values("rank1"), job.values("rank2"), spooled_runs()) == ("COMPLETE", [1], [2], [])
+
+
+def test_a_rank_that_names_itself_never_resumes_for_rank_0(job, become_task):
+    log(job.start(), [1]).finish(PREEMPTED)
+    become_task(1)
+    log(job.start(key=None, resume=job.run.id, rank=1, step=0, exit_timeout_s=0.01), [2]).finish()
+    assert "--independent" in job.sync()[0]
+    assert (job.run.state, job.values()) == ("FAILED", [1])
+
+
 def test_an_interrupted_start_is_repeated(job, monkeypatch):
     log(job.start(), [1, 1]).finish(PREEMPTED)
     roll_back = attempts.staging.roll_back
