@@ -13,9 +13,9 @@ from replica.console.columns import note_tag
 from replica.console.forms import read_form, referring_path
 from replica.console.rendering import redirect
 from replica.metadata import Artifact, Context
-from replica.metadata.mlflow.mapping import experiment_id_of
+from replica.metadata.lifecycle.trash import set_experiment_deleted
 from replica.metadata.mlflow.store import MlflowStore
-from replica.metadata.model import EXPERIMENT, MODEL_TYPE
+from replica.metadata.model import EXPERIMENT, MODEL_TYPE, is_deleted
 
 Action = Callable[[MlflowStore, int, Mapping[str, str]], Awaitable[object]]
 
@@ -48,9 +48,9 @@ async def _model_alias(store: MlflowStore, identity: int, fields: Mapping[str, s
 
 async def _restore_experiment(store: MlflowStore, identity: int, _fields: Mapping[str, str]) -> None:
     found = await store.metadata.get(identity)
-    if not (isinstance(found, Context) and found.type == EXPERIMENT):
-        raise HTTPException(400, "Nothing was changed: this is not an experiment")
-    await store.runs.set_experiment_deleted(experiment_id_of(found), deleted=False)
+    if not (isinstance(found, Context) and found.type == EXPERIMENT and is_deleted(found)):
+        raise HTTPException(400, "Nothing was changed: this is not a deleted experiment")
+    await set_experiment_deleted(store.metadata.backend, found.id, deleted=False)
 
 
 ACTIONS: Final[dict[str, Action]] = {

@@ -31,6 +31,7 @@ from replica.console.artifacts.tree import RunTrees
 from replica.console.curves import CurveCache
 from replica.console.forms import local_path, referring_path
 from replica.console.middleware import SAFE_METHODS, BasePathMiddleware, SecurityMiddleware
+from replica.console.mlflow import links
 from replica.console.mlflow.api import MlflowApi
 from replica.console.mlflow.web_ui import UI_PATH, WebUi, find_build
 from replica.console.pages import (
@@ -41,7 +42,6 @@ from replica.console.pages import (
     export,
     files,
     lineage,
-    mlflow_links,
     models,
     objects,
     tables,
@@ -77,7 +77,7 @@ ROUTES: Final[tuple[tuple[str, Handler], ...]] = (
     ("/versions", versions.assets),
     ("/versions/{name:path}", versions.versions),
     ("/lineage/{id:int}", lineage.show),
-    ("/mlflow-link", mlflow_links.follow),
+    ("/mlflow-link", links.follow),
     ("/audit", audit.trail),
     ("/cluster", cluster.replicas),
     ("/live", live_updates.changes),

@@ -11,7 +11,6 @@ from typing import Any, Final
 import msgspec
 
 from replica.metadata import FilterError
-from replica.metadata.mlflow.mapping import end_time_of
 from replica.metadata.model import (
     DESCRIPTION_TAG,
     DETAILS_PROPERTY,
@@ -21,6 +20,7 @@ from replica.metadata.model import (
     AnyObject,
     Execution,
     TypeDef,
+    end_time_of,
     now_ms,
 )
 from replica.metadata.objects.tags import NOTE

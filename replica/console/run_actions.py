@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import Final
 
 from starlette.datastructures import ImmutableMultiDict
@@ -18,10 +19,9 @@ from replica.console.pages.query_params import parse_ids
 from replica.console.pages.table_query import ROWS, ROWS_MAX, TableQuery
 from replica.console.pages.tables import list_experiments
 from replica.console.rendering import redirect, render_page
-from replica.metadata import AsyncMetadata, Execution, NotFound, UnknownType
-from replica.metadata.mlflow.errors import MlflowError
-from replica.metadata.mlflow.store import MlflowStore
-from replica.metadata.model import EXPERIMENT
+from replica.metadata import AsyncMetadata, Execution, NotFound
+from replica.metadata.lifecycle.editing import move_run, rename_run
+from replica.metadata.lifecycle.trash import set_run_deleted
 
 ACTIONS: Final = ("rename", "move", "delete", "restore", "purge")
 
@@ -55,16 +55,17 @@ async def change_runs(request: Request) -> Response:
         return render_page(
             request, "change_runs.html", action=action, runs=runs, every="all" in form, choices=choices, back=back
         )
-    store = MlflowStore(metadata, request.app.state.artifacts.uri)
+    backend = metadata.backend
     if action == "rename":
         names = {run.id: form.get(f"name-{run.id}", "").strip() for run in runs}
         runs = [run for run in runs if names[run.id] not in {"", run.name}]
-        failures = await _apply(runs, lambda identity: store.runs.rename(identity, names[identity]))
+        failures = await _apply(runs, lambda identity: rename_run(backend, identity, names[identity]))
     elif action == "move":
-        target = await _experiment_id(store, form.get("experiment", "").strip())
-        failures = await _apply(runs, lambda identity: store.runs.move(identity, target))
+        if not (target := form.get("experiment", "").strip()):
+            raise HTTPException(400, "Nothing was changed: name an experiment")
+        failures = await _apply(runs, lambda identity: move_run(backend, identity, target))
     else:
-        failures = await _apply(runs, store.runs.delete if action == "delete" else store.runs.restore)
+        failures = await _apply(runs, partial(set_run_deleted, backend, deleted=action == "delete"))
     if not failures:
         return redirect(request, back)
     title = f"{len(runs) - len(failures)} of {len(runs)} runs were changed"
@@ -90,16 +91,6 @@ async def _selection(request: Request, form: Form, most: int) -> list[Execution]
     return runs
 
 
-async def _experiment_id(store: MlflowStore, name: str) -> int:
-    """Return the id of the experiment with a name, creating it if there is none."""
-    if not name:
-        raise HTTPException(400, "Nothing was changed: name an experiment")
-    try:
-        return (await store.metadata.by_name(EXPERIMENT, name)).id
-    except (NotFound, UnknownType):
-        return (await store.experiments.ensure(await store.experiments.create(name))).id
-
-
 async def _apply(runs: Sequence[Execution], change: Callable[[int], Awaitable[object]]) -> list[tuple[Execution, str]]:
     """Change each run, and return those that failed with the reasons. Stops if the store is unavailable."""
     failures: list[tuple[Execution, str]] = []
@@ -109,11 +100,9 @@ async def _apply(runs: Sequence[Execution], change: Callable[[int], Awaitable[ob
         errors = [(run, each) for run, each in zip(batch, results, strict=True) if isinstance(each, BaseException)]
         for run, error in errors:
             denied = isinstance(error, PermissionDenied | Unauthenticated) and not start
-            if denied or not isinstance(error, SynodError | MlflowError):
+            if denied or not isinstance(error, SynodError):
                 raise error
             failures.append((run, str(error)))
-        if any(
-            isinstance(error, Unavailable) or not isinstance(error, NotCommitted | MlflowError) for _, error in errors
-        ):
+        if any(isinstance(error, Unavailable) or not isinstance(error, NotCommitted) for _, error in errors):
             return failures + [(run, "not attempted") for run in runs[start + IN_FLIGHT_MAX :]]
     return failures

@@ -64,6 +64,15 @@ ACTIVE_FILTER: Final = f"custom.{DELETED_PROPERTY} IS NULL"
 DELETED_FILTER: Final = f"custom.{DELETED_PROPERTY} IS NOT NULL"
 """Filters for ``find``."""
 
+END_TIME: Final = "mlflow.end_time"
+"""The custom property with a run's end time, if that is not its update time; 0 means none."""
+
+SCHEDULED: Final = "mlflow.scheduled"
+"""The custom property of a running run that MLflow's client has reported as scheduled."""
+
+ARTIFACT_URI: Final = "mlflow.artifact_uri"
+"""The custom property with a run's artifact URI or an experiment's artifact location, unless that is the default."""
+
 MODEL_STAGE_TAG: Final = RESERVED + "stage"
 """The tag of a model version that is in staging or production."""
 
@@ -324,6 +333,14 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
 def is_deleted(found: Object) -> bool:
     """Return True if a run, an experiment or a logged model is soft-deleted."""
     return DELETED_PROPERTY in found.custom
+
+
+def end_time_of(run: Execution) -> int | None:
+    """Return the end time of a run. It is unknown if the run's process died."""
+    stored = run.custom.get(END_TIME)
+    if isinstance(stored, int):
+        return stored or None
+    return None if run.state == RUNNING or run.error == LEASE_ENDED else run.update_time_ms or None
 
 
 def now_ms() -> int:

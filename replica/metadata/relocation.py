@@ -19,8 +19,7 @@ from replica.metadata.arguments import as_text, path_to_text
 from replica.metadata.assets.stored_files import StorageOptions, map_in_threads, path_in, stat, uri_in, verify_files
 from replica.metadata.backend import Backend
 from replica.metadata.errors import InvalidValue
-from replica.metadata.mlflow.mapping import ARTIFACT_URI
-from replica.metadata.model import DETAILS_PROPERTY, OBJECT_BYTES_MAX, RESERVED, AnyObject, Artifact
+from replica.metadata.model import ARTIFACT_URI, DETAILS_PROPERTY, OBJECT_BYTES_MAX, RESERVED, AnyObject, Artifact
 from replica.metadata.objects.file_registry import Registration, Release, path_of
 from replica.metadata.storage.addresses import root_uri, split_address
 from replica.metadata.storage.codec import decode_address, decode_object, encode

@@ -14,7 +14,9 @@ from replica.metadata.assets.versions import AssetStore
 from replica.metadata.backend import Backend
 from replica.metadata.bulk_load import Load
 from replica.metadata.delegation import delegate, facade
-from replica.metadata.lifecycle.resume import ResumedRun, require_fence, resume_run
+from replica.metadata.lifecycle.resume import ResumedRun, resume_run
+from replica.metadata.lifecycle.states import require_fence
+from replica.metadata.lifecycle.stored_runs import StoredRuns
 from replica.metadata.maintenance import FileMaintenance
 from replica.metadata.metrics.points import PointStore
 from replica.metadata.metrics.summaries import SummaryStore
@@ -70,7 +72,8 @@ class AsyncMetadata:
         self._maintenance = FileMaintenance(backend)
         self._upgrader = Upgrader(backend)
         self._audit = AuditLog(db)
-        self._runs = RunManager(backend, self._deleter)
+        self._runs = RunManager(backend)
+        self._stored_runs = StoredRuns(backend)
         self._indexes = IndexSelector(db)
         candidates = CandidateScanner(db, types, reader, summaries=summaries, tags=tags, indexes=self._indexes)
         pages = PageScanner(db, self._indexes, candidates)
@@ -141,13 +144,13 @@ class AsyncMetadata:
     # Runs and metrics
     execution = delegate("_runs", RunManager.execution)
     resume = delegate("_runs", RunManager.resume)
-    cancel = delegate("_runs", RunManager.cancel)
-    reap = delegate("_runs", RunManager.reap)
-    child_runs = delegate("_runs", RunManager.child_runs)
-    parent_run = delegate("_runs", RunManager.parent_run)
-    params = delegate("_runs", RunManager.params)
+    cancel = delegate("_stored_runs", StoredRuns.cancel)
+    reap = delegate("_stored_runs", StoredRuns.reap)
+    child_runs = delegate("_stored_runs", StoredRuns.child_runs)
+    parent_run = delegate("_stored_runs", StoredRuns.parent_run)
+    params = delegate("_stored_runs", StoredRuns.params)
     log_params = delegate("_runs", RunManager.log_params)
-    files = delegate("_runs", RunManager.files)
+    files = delegate("_stored_runs", StoredRuns.files)
     log_metrics = delegate("backend.points", PointStore.log_metrics)
     metric = delegate("backend.points", PointStore.metric)
     metric_names = delegate("backend.points", PointStore.metric_names)

@@ -29,9 +29,10 @@ from bench.micro.micro_metadata.scale import log
 from deploy import Cluster
 from replica.client import connect_async
 from replica.metadata import AsyncMetadata
+from replica.metadata.identifiers import default_artifact_uri
 from replica.metadata.mlflow import MlflowStore
 from replica.metadata.mlflow.entities import ACTIVE, RunInfo
-from replica.metadata.mlflow.mapping import RUN_NAME_TAG, default_artifact_uri, run_fields
+from replica.metadata.mlflow.mapping import RUN_NAME_TAG, run_fields
 from replica.metadata.model import RUN_TYPE, SERIAL_BITS, Execution, Point
 from replica.metadata.objects.params import write_params
 from replica.metadata.objects.spellings import parse_param

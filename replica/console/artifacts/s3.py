@@ -15,7 +15,7 @@ from fsspec.asyn import sync
 from replica.datasets.content.errors import ContentError, NoData
 from replica.datasets.content.s3 import PARTS_MAX
 from replica.datasets.content.sources import Source
-from replica.metadata.mlflow.errors import MlflowError, invalid
+from replica.metadata.errors import InvalidValue
 
 PART_BYTES: Final = 8 << 20
 """Small, because a client that has sent its last byte waits in silence for the parts in flight."""
@@ -41,7 +41,7 @@ _LOG: Final = logging.getLogger(__name__)
 
 
 class S3Transfers:
-    """S3's calls for the files below one URL. Methods raise `ContentError` and `MlflowError`."""
+    """S3's calls for the files below one URL. Methods raise `ContentError` and `InvalidValue`."""
 
     def __init__(self, source: Source) -> None:
         self._source = source
@@ -88,7 +88,7 @@ class S3Transfers:
     def begin_presigned(self, path: str, parts: int) -> tuple[str, list[str]]:
         """Start a multipart upload, and return its id and a URL for each part."""
         if not 1 <= parts <= PARTS_MAX:
-            raise invalid(
+            raise InvalidValue(
                 f"An upload has 1 to {PARTS_MAX:,} parts, not {parts:,}. "
                 "Nothing was changed: adjust MLFLOW_MULTIPART_UPLOAD_CHUNK_SIZE."
             )
@@ -145,7 +145,7 @@ class S3Transfers:
                 raise
 
         if isinstance(result := self._source.retry(attempt), OSError):
-            raise invalid(f"S3 refused the parts, and the file was not stored: {result.strerror or result}")
+            raise InvalidValue(f"S3 refused the parts, and the file was not stored: {result.strerror or result}")
         return result
 
 
@@ -207,5 +207,7 @@ class StreamedUpload:
         self._etags.append(self._senders.submit(self._transfers.put_part, self._path, self._upload, number, part))
 
 
-def _too_large() -> MlflowError:
-    return invalid("A file that passes through the console has at most 1 TiB. It was not stored: upload it presigned.")
+def _too_large() -> InvalidValue:
+    return InvalidValue(
+        "A file that passes through the console has at most 1 TiB. It was not stored: upload it presigned."
+    )

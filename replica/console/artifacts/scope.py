@@ -18,9 +18,11 @@ from replica.console.artifacts.tree import FileTree
 from replica.console.rights import request_rights
 from replica.kv.auth.records import ALL_KEYS
 from replica.kv.operations import prefix_end
-from replica.metadata.identifiers import padded_native_id
-from replica.metadata.mlflow.errors import MlflowError
-from replica.metadata.mlflow.store import MlflowStore
+from replica.metadata.backend import Backend
+from replica.metadata.errors import NotFound
+from replica.metadata.identifiers import MODEL_PREFIX, padded_native_id
+from replica.metadata.lifecycle.experiments import read_artifact_uri
+from replica.metadata.model import LOGGED_MODEL_TYPE, Artifact, Execution
 from replica.metadata.storage.file_paths import STORES, parse_path, prefix_tag
 
 
@@ -38,9 +40,9 @@ async def removable_locations(root: ArtifactRoot, prefix: str) -> Callable[[str]
 class ArtifactScope:
     """The part of the root that the current request may use, as of a revision. Paths must be in normal form."""
 
-    def __init__(self, root: ArtifactRoot, store: MlflowStore, revision: int) -> None:
-        self._root, self._store, self._revision = root, store, revision
-        self._prefix = store.metadata.keys.prefix.decode()
+    def __init__(self, root: ArtifactRoot, backend: Backend, revision: int) -> None:
+        self._root, self._backend, self._revision = root, backend, revision
+        self._prefix = backend.keys.prefix.decode()
         self._own = f"{STORES}/{prefix_tag(self._prefix)}"
         self._directories: dict[str, str | None] = {}
 
@@ -74,11 +76,13 @@ class ArtifactScope:
 
     async def _directory_of(self, identity: str) -> str | None:
         """Return the directory of the store's run or logged model with this id, if there is one."""
-        store = self._store
+        external_id = MODEL_PREFIX + identity if identity.startswith("m-") else identity
         try:
-            if identity.startswith("m-"):
-                model = await store.logged_models.resolve(identity, allow_deleted=True, at=self._revision)
-                return self._root.path_of(model.uri)
-            return self._root.path_of((await store.runs.info(identity, self._revision)).artifact_uri)
-        except MlflowError:
+            owner = await self._backend.reader.by_external_id(external_id, at=self._revision)
+        except NotFound:
             return None
+        if isinstance(owner, Execution) and owner.external_id == identity:
+            return self._root.path_of(await read_artifact_uri(self._backend, owner, self._revision))
+        return (
+            self._root.path_of(owner.uri) if isinstance(owner, Artifact) and owner.type == LOGGED_MODEL_TYPE else None
+        )

@@ -133,5 +133,5 @@ class PresignedTransfers:
 
     async def _authorize(self, store: MlflowStore, request: _Upload) -> str:
         revision = await require_write_access(store.metadata)
-        await ArtifactScope(self._root, store, revision).require(request.target, write=True)
+        await ArtifactScope(self._root, store.metadata.backend, revision).require(request.target, write=True)
         return request.target

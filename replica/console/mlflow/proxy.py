@@ -69,7 +69,7 @@ class ArtifactProxy:
         path = check_path(path)
         uri = self._root.uri_of(path)
         registered, revision = await begin_upload(store.metadata, uri)
-        await ArtifactScope(self._root, store, revision).require(path, write=True)
+        await ArtifactScope(self._root, store.metadata.backend, revision).require(path, write=True)
         owner = await self._owner(store, path, revision)
 
         async def record(digest: str) -> None:
@@ -95,7 +95,7 @@ class ArtifactProxy:
         located = path if await asyncio.to_thread(self._root.stat, path) else None
         if located is None and (owner := await self._owner(store, path, revision)):
             located = await asyncio.to_thread((await self._tree(store, owner, revision)).locate, owner.name)
-        await ArtifactScope(self._root, store, revision).require(located or path)
+        await ArtifactScope(self._root, store.metadata.backend, revision).require(located or path)
         if located == path and (await read_deleted(store.metadata, self._root.uri_of(path), revision))(""):
             raise not_found(f"The artifact {path!r} was deleted.")
         return located
@@ -140,7 +140,7 @@ class ArtifactProxy:
         return stored, [] if stored == path else await self._entries(store, stored, revision)
 
     async def _entries(self, store: MlflowStore, path: str, revision: int) -> list[Entry]:
-        scope = ArtifactScope(self._root, store, revision)
+        scope = ArtifactScope(self._root, store.metadata.backend, revision)
         if (owner := await self._owner(store, path, revision)) is None:
             await scope.require(path)
             entries = await asyncio.to_thread(self._root.entries, path)
@@ -154,7 +154,7 @@ class ArtifactProxy:
         """Delete a file or a directory."""
         path = check_path(path)
         revision = await require_write_access(store.metadata)
-        await ArtifactScope(self._root, store, revision).require(path, write=True)
+        await ArtifactScope(self._root, store.metadata.backend, revision).require(path, write=True)
         if (owner := await self._owner(store, path, revision)) is not None:
             await forget_files(store.metadata, owner.run, owner.name, revision)
         await asyncio.to_thread(self._root.delete, path)

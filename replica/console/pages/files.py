@@ -23,7 +23,8 @@ from replica.console.related import read_experiments
 from replica.console.rendering import render_page
 from replica.datasets.content import ContentError, NoData, UnsafeName
 from replica.metadata import Artifact, AsyncMetadata, Execution
-from replica.metadata.mlflow.store import MlflowStore
+from replica.metadata.backend import Backend
+from replica.metadata.lifecycle.experiments import read_artifact_uri
 from replica.metadata.model import PURGED, AnyObject
 
 ENTRIES_PER_PAGE: Final = 200
@@ -95,16 +96,15 @@ async def download(request: Request) -> Response:
 async def _tree(request: Request, owner: AnyObject, revision: int) -> FileTree:
     """Return those files of a run or an artifact that the visitor may read."""
     root: ArtifactRoot = request.app.state.artifacts
-    store = MlflowStore(request.state.visitor.metadata, root.uri)
-    return await ArtifactScope(root, store, revision).confine(await _whole_tree(request, store, owner, revision))
+    backend = request.state.visitor.metadata.backend
+    return await ArtifactScope(root, backend, revision).confine(await _whole_tree(request, backend, owner, revision))
 
 
-async def _whole_tree(request: Request, store: MlflowStore, owner: AnyObject, revision: int) -> FileTree:
+async def _whole_tree(request: Request, backend: Backend, owner: AnyObject, revision: int) -> FileTree:
     root: ArtifactRoot = request.app.state.artifacts
     if isinstance(owner, Execution):
         trees: RunTrees = request.app.state.trees
-        info = await store.runs.describe(owner, revision)
-        return await trees.read(store.metadata.backend, owner.id, info.artifact_uri, revision)
+        return await trees.read(backend, owner.id, await read_artifact_uri(backend, owner, revision), revision)
     if isinstance(owner, Artifact) and owner.state != PURGED:
         return await asyncio.to_thread(FileTree.of_artifact, root, owner)
     return FileTree(root, "", {})

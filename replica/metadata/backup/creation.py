@@ -26,9 +26,8 @@ from replica.metadata.assets.stored_files import (
 )
 from replica.metadata.backup.repository import CatalogEntry, Repository, SavedFile, Snapshot
 from replica.metadata.mlflow.files import read_deleted
-from replica.metadata.mlflow.mapping import ARTIFACT_URI
 from replica.metadata.mlflow.store import MlflowStore
-from replica.metadata.model import RUN_TYPE, Artifact, Execution
+from replica.metadata.model import ARTIFACT_URI, RUN_TYPE, Artifact, Execution
 from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.file_paths import hash_path
 from replica.metadata.store import AsyncMetadata

@@ -31,12 +31,20 @@ from replica.metadata.backup.repository import (
     copy_file,
     has_content,
 )
-from replica.metadata.identifiers import is_external_run_id, padded_native_id
+from replica.metadata.identifiers import PROXY, is_external_run_id, padded_native_id
 from replica.metadata.mlflow.files import upload_id
-from replica.metadata.mlflow.mapping import ARTIFACT_URI, PROXY
 from replica.metadata.mlflow.models.locations import proxied_path, proxied_uri
 from replica.metadata.mlflow.store import MlflowStore
-from replica.metadata.model import EXPERIMENT, FILE_TYPE, LOGGED_MODEL_TYPE, RUNNING, AnyObject, Artifact, Execution
+from replica.metadata.model import (
+    ARTIFACT_URI,
+    EXPERIMENT,
+    FILE_TYPE,
+    LOGGED_MODEL_TYPE,
+    RUNNING,
+    AnyObject,
+    Artifact,
+    Execution,
+)
 from replica.metadata.relocation import map_custom_uris
 from replica.metadata.storage.file_paths import STORES, hash_path, parse_path, to_location, upload_directory
 from replica.metadata.storage.transaction import TransactionBuilder

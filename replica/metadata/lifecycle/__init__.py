@@ -1,1 +1,10 @@
-"""The run layer: experiments, the states of a run, its attempts, and soft deletion."""
+"""The run layer: the rules for experiments and runs, which every entry point shares.
+
+The native API, the uploader of a spool, MLflow's API, imports and the console all change a run through these modules,
+so each rule is written once. The rules are:
+
+- A run is ``RUNNING`` exactly while it has a running marker. Only `states.write_run` writes either.
+- The process that holds a run's lease decides how it ends. Another client may fail or cancel it, but not complete it.
+- Resuming fences the previous process off (`resume`), and each launch of a job resumes its run once (`attempts`).
+- A soft deletion hides what existed at that time. A training that starts or returns later is never hidden (`trash`).
+"""

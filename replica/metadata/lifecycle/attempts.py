@@ -21,7 +21,8 @@ from replica.metadata.backend import Backend
 from replica.metadata.errors import AlreadyExists, RunLost
 from replica.metadata.lifecycle.creation import create_run
 from replica.metadata.lifecycle.records import Header, Launch
-from replica.metadata.lifecycle.resume import NO_FENCE, next_step, require_fence, resume_run
+from replica.metadata.lifecycle.resume import NO_FENCE, next_step, resume_run
+from replica.metadata.lifecycle.states import require_fence
 from replica.metadata.model import AnyObject, now_ms
 from replica.metadata.objects import staging
 from replica.metadata.storage.codec import encode

@@ -9,11 +9,12 @@ import msgspec
 
 from replica.metadata.backend import Backend
 from replica.metadata.errors import NotFound
+from replica.metadata.lifecycle.experiments import ensure_experiment
 from replica.metadata.lifecycle.records import Begin
+from replica.metadata.lifecycle.states import write_run
 from replica.metadata.model import (
     EXPERIMENT,
     RUNNING,
-    Context,
     Execution,
 )
 from replica.metadata.objects.writer import new_object
@@ -59,12 +60,12 @@ async def create_run(
             state=RUNNING,
         )
         created = msgspec.structs.replace(created, create_time_ms=begin.time_ms or created.create_time_ms)
-        await backend.writer.create(txn, typedef, created)
+        await write_run(backend, txn, None, created, lease=lease)
         for role, artifact in begin.inputs:
             await backend.types.expect_kind(artifact, "artifact")
             await backend.writer.link(txn, "input", artifact, created.id, role)
         for each in begin.contexts:
-            context = await _experiment(backend, txn, each, experiments[each]) if isinstance(each, str) else each
+            context = await ensure_experiment(backend, txn, each, experiments[each]) if isinstance(each, str) else each
             await backend.types.expect_kind(context, "context")
             await backend.writer.link(txn, "member", created.id, context)
         if begin.parent is not None:
@@ -74,25 +75,11 @@ async def create_run(
         for tag, value in begin.tags.items():
             if value is not None:
                 backend.tags.write_tag(txn, created.id, tag, None, value)
-        running, liveness = backend.keys.run_markers(created.id)
-        txn.put(running)
-        if lease:
-            txn.put(liveness, lease=lease)
         if extend is not None:
             extend(txn, created.id)
         return created
 
     return await backend.db.transact("begin execution", build)
-
-
-async def _experiment(backend: Backend, txn: TransactionBuilder, name: str, serial: int) -> int:
-    typedef = await backend.types.type_in(txn, "context", EXPERIMENT)
-    item = await txn.peek(backend.keys.name(typedef.number, name))
-    if item is not None:
-        return int(item.value)
-    created = new_object(Context, typedef, serial, name=name)
-    await backend.writer.create(txn, typedef, created)
-    return created.id
 
 
 async def _parent(backend: Backend, txn: TransactionBuilder, parent: int | str) -> int:

@@ -12,6 +12,8 @@ ATTEMPT_FORMAT: Final = 2
 
 FORMATS: Final = (FORMAT, ATTEMPT_FORMAT)
 
+ERROR_CHARACTERS_MAX: Final = 2000
+
 
 class Begin(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Everything needed to create a run."""

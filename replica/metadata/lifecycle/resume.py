@@ -14,9 +14,10 @@ import msgspec
 
 from replica.client import Put
 from replica.metadata.backend import Backend
-from replica.metadata.errors import InvalidValue, RunLost, WrongState, resumed_elsewhere
+from replica.metadata.errors import RunLost, WrongState, resumed_elsewhere
+from replica.metadata.lifecycle.states import read_run, write_state
 from replica.metadata.metrics.names import is_system_metric
-from replica.metadata.model import COMPLETE, RUNNING, Execution, now_ms
+from replica.metadata.model import COMPLETE, RUNNING, Execution
 from replica.metadata.storage.keys import EdgeCode, trailing_id
 from replica.metadata.storage.transaction import TransactionBuilder
 
@@ -55,9 +56,7 @@ async def resume_run(
 
     async def build(txn: TransactionBuilder) -> Execution:
         nonlocal contexts, truncate_at
-        before = await backend.writer.read_for_update(txn, identity)
-        if not isinstance(before, Execution):
-            raise InvalidValue(f"{before.label} is not an execution")
+        before = await read_run(backend, txn, identity)
         if extend is not None:
             await extend(txn)
         if before.state == COMPLETE and not reopen:
@@ -71,17 +70,10 @@ async def resume_run(
         if earlier is not None and earlier.value:
             steps.append(int(earlier.value))  # an earlier truncation is unfinished
         truncate_at = min(steps, default=None)
-        typedef = await backend.types.type_in(txn, "execution", before.type)
-        after = msgspec.structs.replace(before, state=RUNNING, error="", update_time_ms=now_ms(), revision=0)
-        backend.writer.write(txn, typedef, before, after)
-        running, liveness = backend.keys.run_markers(identity)
-        txn.put(running)
-        if lease:
-            txn.put(liveness, lease=lease)
-        else:
-            txn.delete(liveness)
         txn.put(key, b"" if truncate_at is None else b"%d" % truncate_at)
-        return after
+        return await write_state(
+            backend, txn, before, msgspec.structs.replace(before, state=RUNNING, error=""), lease=lease
+        )
 
     execution = await backend.db.transact("resume execution", build, prefetch=(backend.keys.object(identity), key))
     fence = execution.revision
@@ -114,13 +106,3 @@ async def _end_truncation(backend: Backend, identity: int, fence: int, version: 
     if item is None or item.value or item.version != version + 1:  # another resume would have kept the step
         raise resumed_elsewhere(identity)
     return item.mod_revision
-
-
-async def require_fence(backend: Backend, txn: TransactionBuilder, identity: int, fence: int) -> None:
-    """Make a transaction conditional on a run's fencing token. Raises `RunLost`."""
-    key = backend.keys.fence(identity)
-    if txn.reading:
-        item = await txn.peek(key)
-        if fence != (0 if item is None else item.mod_revision):
-            raise resumed_elsewhere(identity)
-    txn.require_unchanged(key, fence)

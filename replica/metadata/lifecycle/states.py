@@ -1,22 +1,47 @@
-"""The transactions that create a run, give it a new lease after the old one expired, and end it without outputs."""
+"""The states of a run: who may change them, and the one function that writes them."""
 
 from __future__ import annotations
 
-import msgspec
+from typing import Final
+
+from msgspec.structs import replace
 
 from replica.metadata.backend import Backend
-from replica.metadata.errors import RunLost
-from replica.metadata.lifecycle.records import Header
-from replica.metadata.lifecycle.resume import require_fence
+from replica.metadata.errors import InvalidValue, RunLost, resumed_elsewhere
+from replica.metadata.lifecycle.records import End, Header
 from replica.metadata.model import (
+    COMPLETE,
     FAILED,
     LEASE_ENDED,
+    RUN_TYPE,
     RUNNING,
     Execution,
     now_ms,
 )
+from replica.metadata.objects.writer import updated_object
 from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.transaction import TransactionBuilder
+
+UNLEASED: Final = -1
+"""In place of a lease: the liveness key never expires, because MLflow's clients send no heartbeat."""
+
+
+async def read_run(backend: Backend, txn: TransactionBuilder, identity: int) -> Execution:
+    """Read a run, and require that it is unchanged at commit. Raises `NotFound`, or `InvalidValue` if it is no run."""
+    found = await backend.writer.read_for_update(txn, identity)
+    if not isinstance(found, Execution):
+        raise InvalidValue(f"{found.label} is not an execution")
+    return found
+
+
+async def require_fence(backend: Backend, txn: TransactionBuilder, identity: int, fence: int) -> None:
+    """Make a transaction conditional on a run's fencing token. Raises `RunLost`."""
+    key = backend.keys.fence(identity)
+    if txn.reading:
+        item = await txn.peek(key)
+        if fence != (0 if item is None else item.mod_revision):
+            raise resumed_elsewhere(identity)
+    txn.require_unchanged(key, fence)
 
 
 def run_keys(backend: Backend, identity: int) -> list[bytes]:
@@ -64,10 +89,30 @@ async def reclaim_run(backend: Backend, header: Header, lease: int) -> None:
         before = await require_owned_run(backend, txn, header)
         if not is_unfinished(before):
             raise RunLost(f"execution {header.id} is {before.state}")
-        await write_state(backend, txn, before, msgspec.structs.replace(before, state=RUNNING, error=""))
-        txn.put(backend.keys.run_markers(header.id)[1], lease=lease)
+        await write_state(backend, txn, before, replace(before, state=RUNNING, error=""), lease=lease)
 
     await backend.db.transact("reclaim execution", build, prefetch=run_keys(backend, header.id))
+
+
+async def write_result(
+    backend: Backend, txn: TransactionBuilder, header: Header, end: End, *, needs_lease: bool
+) -> bool:
+    """End a run for its owner. If another client has ended it, return False, or for a success raise `RunLost`."""
+    before = await require_owned_run(backend, txn, header)
+    if not is_unfinished(before):
+        if end.state == COMPLETE:
+            raise RunLost(f"execution {header.id} is {before.state}")
+        return False
+    if end.state == COMPLETE and needs_lease:
+        await txn.require_present(backend.keys.run_markers(header.id)[1], lambda: lease_ended(header.id))
+    properties = dict(end.properties)
+    if header.attempt is not None and "duration_s" in properties and before.type == RUN_TYPE:
+        properties["duration_s"] = round(before.properties.get("duration_s", 0.0) + properties["duration_s"], 3)
+    typedef = await backend.types.type_in(txn, "execution", before.type)
+    changes = {"properties": properties, "custom": end.custom}
+    after = updated_object(typedef, before, changes, state=end.state, error=end.error)
+    await write_state(backend, txn, before, after, time_ms=end.time_ms)
+    return True
 
 
 async def end_run(
@@ -91,24 +136,45 @@ async def end_run(
                 await require_fence(backend, txn, identity, fence)
             except RunLost:
                 return None
-        after = msgspec.structs.replace(before, state=state, error=error)
-        return await write_state(backend, txn, before, after)
+        return await write_state(backend, txn, before, replace(before, state=state, error=error))
 
     inputs = [*run_keys(backend, identity), backend.keys.run_markers(identity)[1]]
     return await backend.db.transact("end execution", build, prefetch=inputs)
 
 
+async def report_state(backend: Backend, txn: TransactionBuilder, before: Execution, after: Execution) -> Execution:
+    """Write a run whose state comes from a client without a lease, such as MLflow's. It may reopen an ended run."""
+    is_held = after.state == RUNNING and await txn.get(backend.keys.run_markers(before.id)[1]) is not None
+    return await write_run(backend, txn, before, after, lease=None if is_held else UNLEASED)
+
+
 async def write_state(
-    backend: Backend, txn: TransactionBuilder, before: Execution, after: Execution, time_ms: int = 0
+    backend: Backend, txn: TransactionBuilder, before: Execution, after: Execution, *, lease: int = 0, time_ms: int = 0
 ) -> Execution:
-    """Write a run's new state and its run markers, on condition that the run is unchanged since it was read."""
-    txn.require_unchanged(backend.keys.object(before.id), before.revision)
-    after = msgspec.structs.replace(after, update_time_ms=time_ms or now_ms(), revision=0)
-    backend.writer.write(txn, await backend.types.type_in(txn, "execution", before.type), before, after)
-    running, liveness = backend.keys.run_markers(before.id)
+    """Write a state that the run has had since ``time_ms``, or from now on. See `write_run`."""
+    return await write_run(backend, txn, before, replace(after, update_time_ms=time_ms or now_ms()), lease=lease)
+
+
+async def write_run(
+    backend: Backend, txn: TransactionBuilder, before: Execution | None, after: Execution, *, lease: int | None
+) -> Execution:
+    """Write a new run, or one that is unchanged since it was read, with the markers of its state.
+
+    Args:
+        lease: of a running run's liveness key. 0 gives it no such key, and None leaves the key as it is.
+    """
+    if before is None:
+        await backend.writer.create(txn, await backend.types.type_in(txn, "execution", after.type), after)
+    else:
+        txn.require_unchanged(backend.keys.object(before.id), before.revision)
+        after = await backend.writer.replace(txn, before, after)
+    running, liveness = backend.keys.run_markers(after.id)
     if after.state == RUNNING:
         txn.put(running)
-    else:
+    elif before is not None:
         txn.delete(running)
+    if after.state == RUNNING and lease:
+        txn.put(liveness, lease=0 if lease == UNLEASED else lease)
+    elif before is not None and (after.state != RUNNING or lease == 0):
         txn.delete(liveness)
     return after

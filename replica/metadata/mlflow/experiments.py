@@ -11,7 +11,9 @@ import msgspec
 
 from replica.client import KeyValue
 from replica.metadata.backend import Backend
-from replica.metadata.errors import AlreadyExists
+from replica.metadata.errors import AlreadyExists, NotFound
+from replica.metadata.identifiers import DEFAULT_EXPERIMENT_ID, EXPERIMENT_PREFIX, mlflow_experiment_id
+from replica.metadata.lifecycle.experiments import experiments_among, experiments_at, read_experiment
 from replica.metadata.mlflow import mapping
 from replica.metadata.mlflow.entities import ACTIVE, Experiment, Pair, ViewType, in_view
 from replica.metadata.mlflow.errors import MlflowError, already_exists, invalid, not_found
@@ -29,7 +31,7 @@ from replica.metadata.mlflow.filters import (
     parse_filter,
     parse_order_by,
 )
-from replica.metadata.mlflow.mapping import DEFAULT_EXPERIMENT_ID, DEFAULT_EXPERIMENT_NAME
+from replica.metadata.mlflow.mapping import DEFAULT_EXPERIMENT_NAME
 from replica.metadata.mlflow.paging import paginate, validate_max_results
 from replica.metadata.mlflow.tags import split_tags, write_tags
 from replica.metadata.mlflow.validation import (
@@ -40,11 +42,10 @@ from replica.metadata.mlflow.validation import (
     validate_length,
     validate_pairs,
 )
-from replica.metadata.model import DELETED_PROPERTY, EXPERIMENT, SERIAL_BITS, Context, is_deleted, now_ms
+from replica.metadata.model import EXPERIMENT, SERIAL_BITS, Context, is_deleted, now_ms
 from replica.metadata.objects.writer import new_object
-from replica.metadata.properties import merge_properties, validate_name
+from replica.metadata.properties import validate_name
 from replica.metadata.storage.codec import decode_object
-from replica.metadata.storage.keys import trailing_id, type_number
 from replica.metadata.storage.transaction import TransactionBuilder
 
 R = TypeVar("R")
@@ -62,7 +63,7 @@ GRAMMAR: Final = Grammar(
 
 _ATTRIBUTES: Final[Mapping[str, Callable[[Context], Any]]] = {
     "name": lambda each: each.name,
-    "experiment_id": lambda each: int(mapping.experiment_id_of(each)),
+    "experiment_id": lambda each: int(mlflow_experiment_id(each)),
     "creation_time": lambda each: each.create_time_ms,
     "last_update_time": lambda each: each.update_time_ms,
 }
@@ -70,7 +71,7 @@ _ATTRIBUTES: Final[Mapping[str, Callable[[Context], Any]]] = {
 _ID: Final = Field(ATTRIBUTE, "experiment_id")
 _DEFAULT_ORDER: Final = (Order(Field(ATTRIBUTE, "creation_time"), descending=True), Order(_ID))
 _DEFAULT_SUFFIX: Final = " (MLflow)"
-_DEFAULT_EXTERNAL_ID: Final = mapping.EXPERIMENT_PREFIX + DEFAULT_EXPERIMENT_ID
+_DEFAULT_EXTERNAL_ID: Final = EXPERIMENT_PREFIX + DEFAULT_EXPERIMENT_ID
 
 
 def normalize_id(experiment_id: str) -> str:
@@ -84,7 +85,7 @@ def require_active(experiment: Context) -> Context:
     """Return an experiment unless it is deleted. Raises `MlflowError`."""
     if is_deleted(experiment):
         raise invalid(
-            f"The experiment {mapping.experiment_id_of(experiment)} must be in the 'active' state. "
+            f"The experiment {mlflow_experiment_id(experiment)} must be in the 'active' state. "
             "Current state is deleted: restore it first."
         )
     return experiment
@@ -108,11 +109,11 @@ class ExperimentStore:
     async def find(self, experiment_id: str, revision: int) -> Context | None:
         """Like `resolve`, at a revision; returns None if there is no such experiment."""
         wanted = normalize_id(experiment_id or DEFAULT_EXPERIMENT_ID)
-        item = await self._db.get_key(self._keys.external(mapping.EXPERIMENT_PREFIX + wanted), revision)
+        item = await self._db.get_key(self._keys.external(EXPERIMENT_PREFIX + wanted), revision)
         if item is None and wanted == DEFAULT_EXPERIMENT_ID:
             return await self._virtual_default(revision)
         (found,) = await self._backend.reader.read_stored([abs(int(item.value if item else wanted))], revision)
-        if isinstance(found, Context) and found.type == EXPERIMENT and mapping.experiment_id_of(found) == wanted:
+        if isinstance(found, Context) and found.type == EXPERIMENT and mlflow_experiment_id(found) == wanted:
             return found
         return None
 
@@ -136,7 +137,7 @@ class ExperimentStore:
 
     async def _ensure_in(self, txn: TransactionBuilder, experiment_id: str, time_ms: int = 0) -> Context:
         wanted = normalize_id(experiment_id or DEFAULT_EXPERIMENT_ID)
-        external = await txn.get(self._keys.external(mapping.EXPERIMENT_PREFIX + wanted))
+        external = await txn.get(self._keys.external(EXPERIMENT_PREFIX + wanted))
         if external is None and wanted == DEFAULT_EXPERIMENT_ID:
             typedef, name = await self._backend.types.type_in(txn, "context", EXPERIMENT), DEFAULT_EXPERIMENT_NAME
             while await txn.get(self._keys.name(typedef.number, name)) is not None:
@@ -147,21 +148,17 @@ class ExperimentStore:
             await self._backend.writer.create(txn, typedef, created)
             return created
         experiment = await self.read_for_update(txn, abs(int(external.value if external else wanted)))
-        if mapping.experiment_id_of(experiment) != wanted:
+        if mlflow_experiment_id(experiment) != wanted:
             raise _missing_experiment(experiment_id)
         return experiment
 
     async def id_among(self, edges: Sequence[KeyValue], revision: int) -> str:
         """Return MLflow's id of an object's experiment, given its ``member`` edges. An experiment keeps its id."""
-        experiments = await self.among([trailing_id(item.key) for item in edges], revision)
-        return mapping.experiment_id_of(experiments[min(experiments)]) if experiments else DEFAULT_EXPERIMENT_ID
+        return mlflow_experiment_id(*await experiments_at(self._backend, edges, revision))
 
     async def among(self, ids: Sequence[int], revision: int) -> dict[int, Context]:
         """Return those of the objects that are experiments, by native id."""
-        typedef = await self._backend.types.find_type("context", EXPERIMENT, revision) if ids else None
-        wanted = {each for each in ids if typedef is not None and type_number(each) == typedef.number}
-        found = await self._backend.reader.read_stored(wanted, revision)
-        return {each.id: each for each in found if isinstance(each, Context)}
+        return await experiments_among(self._backend, ids, revision)
 
     async def get(self, experiment_id: str) -> Experiment:
         """Return an experiment by id. Raises `MlflowError`."""
@@ -193,7 +190,7 @@ class ExperimentStore:
             last_update_time=time_ms,
             tags=list(tags),
         )
-        return mapping.experiment_id_of(await self.insert(experiment, with_default=True))
+        return mlflow_experiment_id(await self.insert(experiment, with_default=True))
 
     async def insert(self, experiment: Experiment, *, with_default: bool = False) -> Context:
         """Store an experiment with the given id, times and stage. Raises `MlflowError` if its name or id is taken."""
@@ -210,29 +207,13 @@ class ExperimentStore:
         async def write(txn: TransactionBuilder, before: Context) -> None:
             if is_deleted(before):
                 raise MlflowError("INVALID_STATE", "Cannot rename a non-active experiment: restore it first.")
-            typedef = await self._backend.types.type_in(txn, "context", EXPERIMENT)
-            if before.name != name:
-                txn.delete(self._keys.name_entry(typedef, before.name or "", before.id))
-                await self._backend.writer.claim_name(txn, typedef, name, before.id)
             after = msgspec.structs.replace(before, name=name, update_time_ms=now_ms())
-            self._backend.writer.write(txn, typedef, before, after)
+            await self._backend.writer.replace(txn, before, after)
 
         try:
             await self.transact("rename experiment", require("experiment_id", experiment_id), write)
         except AlreadyExists:
             raise already_exists(f"Experiment(name={name}) already exists, possibly deleted.") from None
-
-    async def set_deleted(self, identity: int, *, deleted: bool) -> None:
-        """Set the lifecycle stage of an experiment, but not that of its runs."""
-
-        async def build(txn: TransactionBuilder) -> None:
-            before = await self.read_for_update(txn, identity)
-            custom = merge_properties(before.custom, {DELETED_PROPERTY: now_ms() if deleted else None})
-            after = msgspec.structs.replace(before, custom=custom, update_time_ms=now_ms())
-            typedef = await self._backend.types.type_in(txn, "context", EXPERIMENT)
-            self._backend.writer.write(txn, typedef, before, after)
-
-        await self._db.transact("delete experiment" if deleted else "restore experiment", build, reading=True)
 
     async def set_tag(self, experiment_id: str, tag: Pair) -> None:
         """Set a tag of an active experiment. Raises `MlflowError`."""
@@ -275,11 +256,10 @@ class ExperimentStore:
 
     async def read_for_update(self, txn: TransactionBuilder, identity: int) -> Context:
         """Read an experiment, and require that it is unchanged at commit. Raises `MlflowError`."""
-        item = await txn.get(self._keys.object(identity))
-        found = None if item is None else decode_object(item)
-        if not isinstance(found, Context) or found.type != EXPERIMENT:
-            raise _missing_experiment(str(identity))
-        return found
+        try:
+            return await read_experiment(self._backend, txn, identity)
+        except NotFound:
+            raise _missing_experiment(str(identity)) from None
 
     async def _virtual_default(self, revision: int) -> Context:
         name = DEFAULT_EXPERIMENT_NAME

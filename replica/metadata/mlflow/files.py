@@ -10,8 +10,7 @@ import msgspec
 from replica.client import Compare, Delete
 from replica.client.errors import Overloaded
 from replica.metadata.errors import NotFound, WrongState
-from replica.metadata.identifiers import padded_native_id
-from replica.metadata.mlflow.mapping import MODEL_PREFIX
+from replica.metadata.identifiers import MODEL_PREFIX, padded_native_id
 from replica.metadata.model import FILE_TYPE, LIVE, Artifact, now_ms
 from replica.metadata.objects.file_registry import Registration
 from replica.metadata.objects.writer import updated_object

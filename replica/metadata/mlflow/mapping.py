@@ -28,41 +28,37 @@ from typing import Any, Final
 
 import msgspec
 
-from replica.metadata.identifiers import mlflow_run_id
+from replica.metadata.identifiers import (
+    EXPERIMENT_PREFIX,
+    PROXY,
+    artifact_uri_of,
+    default_artifact_uri,
+    mlflow_experiment_id,
+    mlflow_run_id,
+)
 from replica.metadata.mlflow.entities import ACTIVE, DELETED, Dataset, Experiment, Pair, RunInfo, Status, to_pairs
 from replica.metadata.model import (
+    ARTIFACT_URI,
     CANCELED,
     COMPLETE,
     DATASET_REFERENCE_TYPE,
     DELETED_PROPERTY,
+    END_TIME,
     FAILED,
-    LEASE_ENDED,
     RUNNING,
+    SCHEDULED,
     SPELLING_TAG_PREFIX,
     Artifact,
     Context,
     Execution,
+    end_time_of,
     is_deleted,
 )
 
-DEFAULT_EXPERIMENT_ID: Final = "0"
 DEFAULT_EXPERIMENT_NAME: Final = "Default"
-EXPERIMENT_PREFIX: Final = "mlflow:experiment:"
-"""The prefix of the external id of an experiment with a given MLflow id."""
 
-MODEL_PREFIX: Final = "mlflow:"
-"""The prefix of the external id of a logged model."""
-
-PROXY: Final = "mlflow-artifacts:/"
-
-END_TIME: Final = "mlflow.end_time"
-"""0 means none. Without it, the end time of a run that has ended is its update time."""
-SCHEDULED: Final = "mlflow.scheduled"
 RUN_NAME: Final = "mlflow.run_name"
 """The name of a run that an earlier release imported without one, because its type has unique names."""
-ARTIFACT_URI: Final = "mlflow.artifact_uri"
-"""The artifact URI of a run or the artifact location of an experiment."""
-
 RUN_NAME_TAG: Final = "mlflow.runName"
 PARENT_TAG: Final = "mlflow.parentRunId"
 CONTEXT_TAG: Final = "mlflow.data.context"
@@ -78,16 +74,9 @@ STATES: Final[Mapping[Status, str]] = {
 _STATUSES: Final[Mapping[str, Status]] = {COMPLETE: "FINISHED", FAILED: "FAILED", CANCELED: "KILLED"}
 
 
-def experiment_id_of(experiment: Context) -> str:
-    """Return MLflow's id of an experiment."""
-    external = experiment.external_id or ""
-    given = external.removeprefix(EXPERIMENT_PREFIX)
-    return given if given != external and given.isascii() and given.isdecimal() else str(experiment.id)
-
-
 def artifact_location_of(experiment: Context, directory: str = "") -> str:
     """Return the location under which the new runs of an experiment keep their files; by default in ``directory``."""
-    return _text(experiment.custom.get(ARTIFACT_URI)) or PROXY + directory + experiment_id_of(experiment)
+    return _text(experiment.custom.get(ARTIFACT_URI)) or PROXY + directory + mlflow_experiment_id(experiment)
 
 
 def artifact_uri_in(experiment: Context, path: str, directory: str = "") -> str:
@@ -99,7 +88,7 @@ def artifact_uri_in(experiment: Context, path: str, directory: str = "") -> str:
 def to_experiment(experiment: Context, tags: dict[str, str]) -> Experiment:
     """Return MLflow's view of an experiment."""
     return Experiment(
-        experiment_id=experiment_id_of(experiment),
+        experiment_id=mlflow_experiment_id(experiment),
         name=experiment.name or "",
         artifact_location=artifact_location_of(experiment),
         lifecycle_stage=DELETED if is_deleted(experiment) else ACTIVE,
@@ -126,22 +115,9 @@ def experiment_fields(experiment: Experiment) -> dict[str, Any]:
     }
 
 
-def default_artifact_uri(experiment_id: str, run_id: str) -> str:
-    """Return the artifact URI of a run that does not store one."""
-    return f"{PROXY}{experiment_id}/{run_id}/artifacts"
-
-
 def status_of(run: Execution) -> Status:
     """Return MLflow's status of a run."""
     return _STATUSES.get(run.state) or ("SCHEDULED" if SCHEDULED in run.custom else "RUNNING")
-
-
-def end_time_of(run: Execution) -> int | None:
-    """Return the end time of a run. It is unknown if the run's process died."""
-    stored = run.custom.get(END_TIME)
-    if isinstance(stored, int):
-        return stored or None
-    return None if run.state == RUNNING or run.error == LEASE_ENDED else run.update_time_ms or None
 
 
 def to_run_info(run: Execution, experiment_id: str) -> RunInfo:
@@ -156,7 +132,7 @@ def to_run_info(run: Execution, experiment_id: str) -> RunInfo:
         status=status_of(run),
         start_time=run.create_time_ms,
         end_time=end_time_of(run),
-        artifact_uri=_text(run.custom.get(ARTIFACT_URI)) or default_artifact_uri(experiment_id, run_id),
+        artifact_uri=artifact_uri_of(run, experiment_id),
         lifecycle_stage=DELETED if is_deleted(run) else ACTIVE,
     )
 

@@ -22,6 +22,7 @@ from replica.client.ranges import FEW_KEYS, PAGE_KEYS_MAX, successor
 from replica.kv.operations import TRANSACTION_OPERATIONS_MAX, prefix_end
 from replica.metadata.backend import Backend
 from replica.metadata.errors import StaleRevision
+from replica.metadata.identifiers import DEFAULT_EXPERIMENT_ID, mlflow_experiment_id
 from replica.metadata.mlflow import mapping
 from replica.metadata.mlflow.ended_runs import EndedRuns
 from replica.metadata.mlflow.entities import RunInfo
@@ -97,7 +98,7 @@ class RunCache:
 
     async def rows(self, experiment: Context) -> list[Row]:
         """Return the rows of an experiment in the default order. The caller must not change the list."""
-        experiment_id = mapping.experiment_id_of(experiment)
+        experiment_id = mlflow_experiment_id(experiment)
         table = self._tables.pop(experiment_id, None)
         if table is None:
             rows = sorted(await self._load(await self._members(experiment), experiment_id), key=DEFAULT_ORDER)
@@ -176,8 +177,8 @@ class RunCache:
         rows: list[Row] = []
         for run, some in zip(objects, contexts, strict=True):
             if isinstance(run, Execution):
-                own = [mapping.experiment_id_of(experiments[each]) for each in some if each in experiments]
-                rows += [_to_row(run, each) for each in own or [mapping.DEFAULT_EXPERIMENT_ID]]
+                own = [mlflow_experiment_id(experiments[each]) for each in some if each in experiments]
+                rows += [_to_row(run, each) for each in own or [DEFAULT_EXPERIMENT_ID]]
         return rows
 
     async def _execution_types(self, revision: int) -> list[int]:
@@ -187,7 +188,7 @@ class RunCache:
         """Return the ids of an experiment's runs, in ascending order."""
         numbers = await self._execution_types(self.revision)
         found = await self._listed(self._keys.edges_of(experiment.id, EdgeCode.MEMBERS), numbers)
-        if mapping.experiment_id_of(experiment) == mapping.DEFAULT_EXPERIMENT_ID:
+        if mlflow_experiment_id(experiment) == DEFAULT_EXPERIMENT_ID:
             unassigned = await self._listed(self._keys.objects, numbers)
             for other in await self._experiments.all(self.revision):
                 if unassigned:

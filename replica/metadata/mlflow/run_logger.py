@@ -16,6 +16,8 @@ from weakref import WeakValueDictionary
 import msgspec
 
 from replica.metadata.backend import Backend
+from replica.metadata.identifiers import MODEL_PREFIX
+from replica.metadata.lifecycle.editing import ANCESTORS_MAX
 from replica.metadata.metrics.series import STEP_MAX
 from replica.metadata.mlflow import mapping
 from replica.metadata.mlflow.entities import DatasetInput, Metric, ModelInput, ModelOutput, Pair
@@ -23,7 +25,7 @@ from replica.metadata.mlflow.errors import MlflowError, invalid, not_found
 from replica.metadata.mlflow.mapping import PARENT_TAG, RUN_NAME_TAG, SPELLING
 from replica.metadata.mlflow.models.logged import LoggedModelStore, to_series
 from replica.metadata.mlflow.points import PointLog, count_operations
-from replica.metadata.mlflow.runs import ANCESTORS_MAX, RunStore, validate_tag_names
+from replica.metadata.mlflow.runs import RunStore, validate_tag_names
 from replica.metadata.mlflow.tags import TRANSACTION_CHARACTERS, split_tags, write_tags
 from replica.metadata.mlflow.validation import (
     BATCH_ENTITIES_MAX,
@@ -172,7 +174,7 @@ class RunLogger:
     async def _write_tags(self, tags: Mapping[str, str], txn: TransactionBuilder, run: Execution) -> None:
         stored = dict(tags)
         if (name := stored.pop(RUN_NAME_TAG, "")) and name != run.name:
-            await self._runs.write(txn, run, msgspec.structs.replace(run, name=name))
+            await self._backend.writer.replace(txn, run, msgspec.structs.replace(run, name=name))
         if PARENT_TAG in stored:
             await self._runs.write_parent(txn, run.id, stored[PARENT_TAG])
         await write_tags(self._backend, txn, run.id, stored)
@@ -268,7 +270,7 @@ class RunLogger:
 
             async def write(txn: TransactionBuilder, run: Execution, batch: dict[str, str] = batch) -> None:
                 for model_id, role in batch.items():
-                    item = await txn.get(self._keys.external(mapping.MODEL_PREFIX + require("model_id", model_id)))
+                    item = await txn.get(self._keys.external(MODEL_PREFIX + require("model_id", model_id)))
                     if item is None or not model_id.startswith("m-"):
                         raise not_found(f"Logged model with ID {model_id[:80]!r} not found.")
                     ends = (int(item.value), run.id) if kind == "input" else (run.id, int(item.value))

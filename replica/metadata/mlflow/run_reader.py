@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from replica.client import KeyValue
 from replica.metadata.backend import Backend
-from replica.metadata.identifiers import mlflow_run_id
+from replica.metadata.identifiers import DEFAULT_EXPERIMENT_ID, MODEL_PREFIX, mlflow_experiment_id, mlflow_run_id
 from replica.metadata.lifecycle.states import is_unfinished
 from replica.metadata.metrics.summaries import WriterSummary
 from replica.metadata.mlflow import mapping
@@ -132,11 +132,11 @@ def _assemble(
     for code, other, role in links:
         match neighbours[other]:
             case Context() as context if context.type == EXPERIMENT:
-                experiment_id = experiment_id or mapping.experiment_id_of(context)
+                experiment_id = experiment_id or mlflow_experiment_id(context)
             case Execution() as parent:
                 tags.setdefault(PARENT_TAG, mlflow_run_id(parent))
             case Artifact() as model if model.type == LOGGED_MODEL_TYPE:
-                model_id = (model.external_id or "").removeprefix(mapping.MODEL_PREFIX)
+                model_id = (model.external_id or "").removeprefix(MODEL_PREFIX)
                 if code == EdgeCode.OUTPUTS:
                     outputs.model_outputs.append(ModelOutput(model_id, mapping.output_step(role)))
                 else:
@@ -156,4 +156,4 @@ def _assemble(
         ],
         [Pair(name, value) for name, value in tags.items() if not name.startswith(SPELLING)],
     )
-    return Run(mapping.to_run_info(run, experiment_id or mapping.DEFAULT_EXPERIMENT_ID), data, inputs, outputs)
+    return Run(mapping.to_run_info(run, experiment_id or DEFAULT_EXPERIMENT_ID), data, inputs, outputs)

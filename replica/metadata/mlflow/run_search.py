@@ -15,7 +15,7 @@ from operator import eq
 from typing import Any, Final
 
 from replica.metadata.backend import Backend
-from replica.metadata.mlflow import mapping
+from replica.metadata.identifiers import mlflow_experiment_id
 from replica.metadata.mlflow.entities import DELETED, DatasetSummary, Run, ViewType
 from replica.metadata.mlflow.errors import invalid
 from replica.metadata.mlflow.experiments import ExperimentStore, normalize_id
@@ -170,7 +170,7 @@ class RunSearch:
                 yield [] if experiment is None else [experiment]
             else:
                 experiments = await self._experiments.all(revision)
-                yield [experiment for experiment in experiments if mapping.experiment_id_of(experiment) in wanted]
+                yield [experiment for experiment in experiments if mlflow_experiment_id(experiment) in wanted]
 
     async def _rows(self, experiments: Sequence[Context]) -> list[Row]:
         tables = [await self._cache.rows(each) for each in experiments]

@@ -4,19 +4,29 @@ from __future__ import annotations
 
 import secrets
 import uuid
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Final
 
 import msgspec
 
 from replica.metadata.backend import Backend
 from replica.metadata.errors import AlreadyExists
-from replica.metadata.identifiers import is_external_run_id, mlflow_run_id, padded_native_id
+from replica.metadata.identifiers import (
+    DEFAULT_EXPERIMENT_ID,
+    is_external_run_id,
+    mlflow_experiment_id,
+    mlflow_run_id,
+    padded_native_id,
+)
+from replica.metadata.lifecycle import editing, trash
+from replica.metadata.lifecycle.experiments import experiments_of
+from replica.metadata.lifecycle.states import UNLEASED, report_state, write_run
 from replica.metadata.mlflow import mapping
 from replica.metadata.mlflow.entities import ACTIVE, Pair, Run, RunData, RunInfo, RunInputs, Status, to_pairs
 from replica.metadata.mlflow.errors import MlflowError, already_exists, invalid, not_found
 from replica.metadata.mlflow.experiments import ExperimentStore, normalize_id, require_active
-from replica.metadata.mlflow.mapping import END_TIME, PARENT_TAG, RUN_NAME_TAG, SCHEDULED, SPELLING
+from replica.metadata.mlflow.mapping import PARENT_TAG, RUN_NAME_TAG, SPELLING
 from replica.metadata.mlflow.points import RelatedKeys
 from replica.metadata.mlflow.tags import split_tags, write_tags
 from replica.metadata.mlflow.validation import (
@@ -27,11 +37,12 @@ from replica.metadata.mlflow.validation import (
     validate_time,
 )
 from replica.metadata.model import (
-    DELETED_PROPERTY,
+    END_TIME,
     FAILED,
     LEASE_ENDED,
     RUN_TYPE,
     RUNNING,
+    SCHEDULED,
     SERIAL_BITS,
     Context,
     Execution,
@@ -41,15 +52,10 @@ from replica.metadata.model import (
 from replica.metadata.properties import merge_properties, validate_name
 from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.database import reclaiming
-from replica.metadata.storage.keys import EdgeCode, trailing_id
+from replica.metadata.storage.keys import EdgeCode
 from replica.metadata.storage.transaction import TransactionBuilder
 
 IDS_CACHED_MAX: Final = 10_000
-ANCESTORS_MAX: Final = 30
-"""A run with more ancestors gets no edge to its parent, because the check for a cycle reads them all."""
-
-CASCADE_RUNS: Final = 64
-"""Runs whose stage one transaction changes when their experiment is deleted or restored."""
 
 _ADJECTIVES: Final = ("amber", "brisk", "calm", "deft", "eager", "hardy", "keen", "lucid", "nimble", "quiet", "vivid")
 _NOUNS: Final = ("alder", "birch", "cedar", "delta", "fjord", "grove", "heath", "inlet", "larch", "mesa", "reef")
@@ -72,6 +78,9 @@ class RunStore:
     def __init__(self, backend: Backend, experiments: ExperimentStore) -> None:
         self._backend, self._db, self._keys = backend, backend.db, backend.keys
         self._experiments = experiments
+        self.rename, self.move = partial(editing.rename_run, backend), partial(editing.move_run, backend)
+        self.delete = partial(trash.set_run_deleted, backend, deleted=True)
+        self.restore = partial(trash.set_run_deleted, backend, deleted=False)
         self._ids: dict[str, int] = {}
         """Native ids by run id. An entry is a hint: the object says whether it has that run id."""
 
@@ -136,8 +145,7 @@ class RunStore:
 
     async def read_experiment_id(self, txn: TransactionBuilder, identity: int) -> str:
         """Return MLflow's id of a run's experiment, and require that the run is not moved before the commit."""
-        edges = await txn.get_prefix(self._keys.edges_of(identity, EdgeCode.CONTEXTS))
-        return await self._experiments.id_among(edges, txn.revision)
+        return mlflow_experiment_id(*await experiments_of(self._backend, txn, identity))
 
     async def create(
         self, experiment_id: str, *, name: str = "", user: str = "", start_time: int = 0, tags: Sequence[Pair] = ()
@@ -162,7 +170,7 @@ class RunStore:
                 run_id=run_id,
                 run_uuid=run_id,
                 run_name=validate_name("the name of a run", name),
-                experiment_id=mapping.experiment_id_of(experiment),
+                experiment_id=mlflow_experiment_id(experiment),
                 user_id=user,
                 status="RUNNING",
                 start_time=validate_time("start_time", start_time),
@@ -171,7 +179,7 @@ class RunStore:
             )
 
         created = await self._create(experiment_id, describe, values)
-        info = mapping.to_run_info(created, normalize_id(experiment_id or mapping.DEFAULT_EXPERIMENT_ID))
+        info = mapping.to_run_info(created, normalize_id(experiment_id or DEFAULT_EXPERIMENT_ID))
         return Run(info, RunData(tags=to_pairs({**values, RUN_NAME_TAG: name})), RunInputs())
 
     async def insert(self, info: RunInfo, tags: Mapping[str, str], deleted_time: int = 0) -> Execution:
@@ -191,62 +199,24 @@ class RunStore:
         merger, ended = self._backend.merger, set[int]()
 
         async def build(txn: TransactionBuilder) -> RunInfo:
-            before = await self.read_active(txn, run_id)
-            after = _with_status(before, status, end_time)
-            after = await self.write(txn, before, msgspec.structs.replace(after, name=name or before.name))
-            running, liveness = self._keys.run_markers(before.id)
-            expired = after.state == RUNNING and await txn.get(liveness) is None
-            if status is not None and after.state == RUNNING:
-                txn.put(running)
-                if expired:
-                    txn.put(liveness)
-            elif status is not None:
-                txn.delete(running)
-                txn.delete(liveness)
+            before = await self.read_active(txn, run_id, lambda identity: self._keys.run_markers(identity)[1:])
+            after = msgspec.structs.replace(_with_status(before, status, end_time), name=name or before.name)
+            if status is not None:
+                after = await report_state(self._backend, txn, before, after)
+            else:
+                await self._backend.writer.replace(txn, before, after)
+                if after.state == RUNNING and await txn.get(self._keys.run_markers(before.id)[1]) is None:
+                    after = msgspec.structs.replace(after, state=FAILED, error=LEASE_ENDED)
+            if status is not None and after.state != RUNNING:
                 self._db.observe(txn.revision)
                 merger.finish(before.id)  # its round overlaps with this one
                 ended.add(before.id)
-            elif expired:
-                after = msgspec.structs.replace(after, state=FAILED, error=LEASE_ENDED)
             return mapping.to_run_info(after, await self.read_experiment_id(txn, before.id))
 
         info = await self._db.transact("update run", build)
         for identity in ended:
             await merger.wait(identity)
         return info
-
-    async def rename(self, identity: int, name: str) -> None:
-        """Rename an execution. Raises `MlflowError`, or `InvalidValue` for an invalid name."""
-
-        async def change(_: TransactionBuilder, before: Execution) -> Execution:
-            return msgspec.structs.replace(before, name=validate_name("the name of a run", name))
-
-        await self._change("rename run", identity, change)
-
-    async def move(self, identity: int, experiment: int) -> None:
-        """Move an execution to the experiment with a native id. Its artifact URI stays. Raises `MlflowError`."""
-
-        async def change(txn: TransactionBuilder, before: Execution) -> Execution:
-            require_active(await self._experiments.read_for_update(txn, experiment))
-            edges = await txn.get_prefix(self._keys.edges_of(identity, EdgeCode.CONTEXTS))
-            old = await self._experiments.among([trailing_id(item.key) for item in edges], txn.revision)
-            for each in old:
-                for key in self._keys.edge("member", identity, each):
-                    txn.delete(key)
-            await self._backend.writer.link(txn, "member", identity, experiment)
-            old_id = mapping.experiment_id_of(old[min(old)]) if old else mapping.DEFAULT_EXPERIMENT_ID
-            uri = mapping.to_run_info(before, old_id).artifact_uri
-            return msgspec.structs.replace(before, custom={**before.custom, mapping.ARTIFACT_URI: uri})
-
-        await self._change("move run", identity, change)
-
-    async def delete(self, identity: int) -> None:
-        """Soft-delete an execution. Raises `MlflowError`."""
-        await self._set_deleted([identity], deleted=True, required=True)
-
-    async def restore(self, identity: int) -> None:
-        """Undo `delete`. Raises `MlflowError`."""
-        await self._set_deleted([identity], deleted=False, required=True)
 
     async def set_deleted(self, run_id: str, *, deleted: bool) -> None:
         """Soft-delete or restore a run. Raises `MlflowError`."""
@@ -255,69 +225,22 @@ class RunStore:
         async def build(txn: TransactionBuilder) -> None:
             if (run := await self.find_for_update(txn, run_id)) is None:
                 raise missing_run(run_id)
-            await self._write_stage(txn, run, deleted=deleted)
+            await trash.write_mark(self._backend, txn, run, deleted=deleted)
 
         with reclaiming(when=deleted):
             await self._db.transact("delete run" if deleted else "restore run", build)
 
     async def set_experiment_deleted(self, experiment_id: str, *, deleted: bool) -> None:
-        """Soft-delete or restore an experiment with all its runs. An interrupted call can be repeated."""
+        """Soft-delete or restore an experiment with all its runs. Raises `MlflowError`."""
         experiment = await self._experiments.ensure(require("experiment_id", experiment_id))
         if is_deleted(experiment) == deleted:
             raise not_found(f"No {'active' if deleted else 'deleted'} Experiment with id={experiment_id} exists.")
-        members = self._keys.edges_of(experiment.id, EdgeCode.MEMBERS)
-
-        async def cascade(ids: Sequence[int]) -> None:
-            for at in range(0, len(ids), CASCADE_RUNS):
-                await self._set_deleted(ids[at : at + CASCADE_RUNS], deleted=deleted, required=False)
-
-        known = await self._db.read_ids(members, self._db.newest_revision)
-        await cascade(known)
-        with reclaiming(when=deleted):
-            await self._experiments.set_deleted(experiment.id, deleted=deleted)
-        # Runs may have been created until the experiment was deleted.
-        await cascade(sorted(set(await self._db.read_ids(members, self._db.newest_revision)).difference(known)))
-
-    async def write(self, txn: TransactionBuilder, before: Execution, after: Execution) -> Execution:
-        """Add a changed run to a transaction that has read it. Raises `MlflowError` if its new name is taken."""
-        typedef = await self._backend.types.type_in(txn, "execution", before.type)
-        if after.name is not None and after.name != before.name:
-            key = self._keys.name_entry(typedef, validate_name("the name of a run", after.name), before.id)
-            if await txn.get(key) is not None:
-                raise already_exists(f"The names of type {before.type!r} are unique, and {after.name!r} is taken.")
-            txn.put(key, b"%d" % before.id)
-            if before.name is not None:
-                txn.delete(self._keys.name_entry(typedef, before.name, before.id))
-        after = msgspec.structs.replace(after, revision=0)
-        self._backend.writer.write(txn, typedef, before, after)
-        return after
+        await trash.set_experiment_deleted(self._backend, experiment.id, deleted=deleted)
 
     async def write_parent(self, txn: TransactionBuilder, identity: int, parent_run_id: str | None) -> bool:
-        """Point the ``part`` edge of a run at its parent, if that exists and is not a descendant.
-
-        Returns True if the run had such an edge.
-        """
-        old = (
-            [] if identity in txn.created else await txn.get_prefix(self._keys.edges_of(identity, EdgeCode.PARENT_RUN))
-        )
-        for edge in old:
-            for key in self._keys.edge("part", identity, trailing_id(edge.key)):
-                txn.delete(key)
+        """Make a run a part of its parent, if that exists. Returns True if the run had a parent."""
         parent = await self.find_for_update(txn, parent_run_id or "")
-        if parent is not None and (identity in txn.created or await self._is_acyclic(txn, identity, parent.id)):
-            await self._backend.writer.link(txn, "part", identity, parent.id)
-        txn.touched[identity] = None
-        return bool(old)
-
-    async def _is_acyclic(self, txn: TransactionBuilder, identity: int, ancestor: int) -> bool:
-        for _ in range(ANCESTORS_MAX):
-            if ancestor == identity:
-                return False
-            edges = await txn.get_prefix(self._keys.edges_of(ancestor, EdgeCode.PARENT_RUN))
-            if not edges:
-                return True
-            ancestor = trailing_id(edges[0].key)
-        return False
+        return await editing.write_parent(self._backend, txn, identity, None if parent is None else parent.id)
 
     def _remember(self, run_id: str, identity: int) -> int:
         if len(self._ids) >= IDS_CACHED_MAX:
@@ -336,14 +259,11 @@ class RunStore:
             fields = mapping.run_fields(describe(experiment), deleted_time)
             typedef = await self._backend.types.type_in(txn, "execution", RUN_TYPE)
             created = Execution(id=typedef.number << SERIAL_BITS | serial, type=RUN_TYPE, **fields)
-            await self._backend.writer.create(txn, typedef, created)
+            await write_run(self._backend, txn, None, created, lease=UNLEASED)
             await self._backend.writer.link(txn, "member", created.id, experiment.id)
             await write_tags(self._backend, txn, created.id, first)
             if PARENT_TAG in tags:
                 await self.write_parent(txn, created.id, tags[PARENT_TAG])
-            if created.state == RUNNING:
-                for key in self._keys.run_markers(created.id):
-                    txn.put(key)
             return created
 
         created = await self._experiments.transact("create run", experiment_id, write)
@@ -351,39 +271,6 @@ class RunStore:
         for batch in rest:
             await self._backend.tags.tag(created.id, batch)
         return created
-
-    async def _change(
-        self, action: str, identity: int, change: Callable[[TransactionBuilder, Execution], Awaitable[Execution]]
-    ) -> None:
-        async def build(txn: TransactionBuilder) -> None:
-            item = await txn.get(self._keys.object(identity))
-            before = None if item is None else decode_object(item)
-            if not isinstance(before, Execution):
-                raise missing_run(str(identity))
-            await self.write(txn, before, await change(txn, before))
-
-        await self._db.transact(action, build, reading=True)
-
-    async def _set_deleted(self, ids: Sequence[int], *, deleted: bool, required: bool) -> None:
-        keys = [self._keys.object(each) for each in ids]
-
-        async def build(txn: TransactionBuilder) -> None:
-            await txn.prefetch(keys)
-            for identity, key in zip(ids, keys, strict=True):
-                item = await txn.get(key)
-                before = None if item is None else decode_object(item)
-                if isinstance(before, Execution):
-                    await self._write_stage(txn, before, deleted=deleted)
-                elif required:
-                    raise missing_run(str(identity))
-
-        with reclaiming(when=deleted):
-            await self._db.transact("delete run" if deleted else "restore run", build)
-
-    async def _write_stage(self, txn: TransactionBuilder, run: Execution, *, deleted: bool) -> None:
-        if is_deleted(run) != deleted:
-            custom = merge_properties(run.custom, {DELETED_PROPERTY: now_ms() if deleted else None})
-            await self.write(txn, run, msgspec.structs.replace(run, custom=custom))
 
 
 def _with_status(before: Execution, status: Status | None, end_time: int | None) -> Execution:

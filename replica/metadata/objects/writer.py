@@ -131,13 +131,8 @@ class ObjectWriter:
             await self.files.require_available(txn, changes.get("uri", ""))
             if not isinstance(name, _Unset):
                 changes["name"] = validate_name("a name", name)
-                if before.name != name:
-                    if before.name is not None:
-                        txn.delete(self._keys.name_entry(typedef, before.name, identity))
-                    await self.claim_name(txn, typedef, changes["name"], identity)
             after = updated_object(typedef, before, {"properties": properties, "custom": custom}, **changes)
-            self.write(txn, typedef, before, after)
-            return after
+            return await self.replace(txn, before, after)
 
         return await self._db.transact("update", build, prefetch=[self._keys.object(identity)])
 
@@ -191,6 +186,17 @@ class ObjectWriter:
             await self.files.require_available(txn, created.uri)
         self.write(txn, typedef, None, created)
         txn.created.add(created.id)
+
+    async def replace(self, txn: TransactionBuilder, before: O, after: O) -> O:
+        """Write the new state of an object that the transaction has read. Raises `AlreadyExists` for a taken name."""
+        typedef = await self._types.type_in(txn, before.kind, before.type)
+        if after.name is not None and after.name != before.name:
+            if before.name is not None:
+                txn.delete(self._keys.name_entry(typedef, before.name, before.id))
+            await self.claim_name(txn, typedef, validate_name("a name", after.name), before.id)
+        after = msgspec.structs.replace(after, revision=0)
+        self.write(txn, typedef, before, after)
+        return after
 
     async def claim_name(self, txn: TransactionBuilder, typedef: TypeDef, name: str, identity: int) -> None:
         key = self._keys.name_entry(typedef, name, identity)

@@ -1,35 +1,24 @@
-"""The run methods of `AsyncMetadata`: start, resume and cancel runs, fail dead ones, and read parameters and files.
-
-A run is an execution in state ``RUNNING`` plus a liveness key under a lease. When the process dies, the key expires,
-and readers see the execution as failed from that revision on. `RunManager.reap` makes that permanent.
-"""
+"""The methods of `AsyncMetadata` that take the arguments of a training, and validate them as a live run does."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from contextlib import suppress
 from typing import Any, Final
 
-from replica.client.errors import PermissionDenied, StorageFull
-from replica.metadata.arguments import as_dict, as_text, as_tuple, id_of, run_id_of, storable_text
+from replica.metadata.arguments import as_dict, as_text, as_tuple, id_of, run_id_of
 from replica.metadata.backend import Backend
-from replica.metadata.errors import InvalidValue, WrongState
+from replica.metadata.errors import InvalidValue
 from replica.metadata.lifecycle.records import Begin
-from replica.metadata.lifecycle.states import end_run
 from replica.metadata.metrics.points import validate_step
-from replica.metadata.model import CANCELED, FAILED, FILE_TYPE, LEASE_ENDED, Artifact, Context, Execution, Ref
-from replica.metadata.objects.deletion import ObjectDeleter
-from replica.metadata.objects.params import batches, read_params, write_params
-from replica.metadata.objects.staging import roll_back_dead
+from replica.metadata.model import Artifact, Context, Execution, Ref
+from replica.metadata.objects.params import batches, write_params
 from replica.metadata.objects.tags import validate_tags
 from replica.metadata.properties import validate_custom, validate_name
-from replica.metadata.storage.keys import EdgeCode, trailing_id
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.tracking.recorder import validate_params
 from replica.metadata.tracking.run import Run, run_config
 from replica.metadata.tracking.starter import RunSpec
 from replica.metadata.tracking.system_metrics import SystemMonitor
-from replica.metadata.tracking.uploader import ERROR_CHARACTERS_MAX
 
 TTL_S: Final = 10.0
 """The default time to live of a run's lease."""
@@ -40,11 +29,10 @@ def _context_ref(context: Ref | str) -> int | str:
 
 
 class RunManager:
-    """Starts, resumes, cancels and reaps runs."""
+    """Starts and resumes runs."""
 
-    def __init__(self, backend: Backend, deleter: ObjectDeleter) -> None:
+    def __init__(self, backend: Backend) -> None:
         self._backend, self._db = backend, backend.db
-        self._deleter = deleter
 
     def execution(
         self,
@@ -150,19 +138,6 @@ class RunManager:
         )
         return Run(self._backend, spec)
 
-    async def child_runs(self, ref: Ref, *, at: int | None = None) -> list[Execution]:
-        """Return the child runs of an execution, in id order."""
-        return await self._backend.reader.neighbours(ref, EdgeCode.CHILD_RUNS, at, Execution)
-
-    async def parent_run(self, ref: Ref, *, at: int | None = None) -> Execution | None:
-        """Return the parent run of an execution, or None."""
-        return next(iter(await self._backend.reader.neighbours(ref, EdgeCode.PARENT_RUN, at, Execution)), None)
-
-    async def params(self, ref: Ref, *, at: int | None = None) -> dict[str, Any]:
-        """Return the parameters of a run, by dotted name."""
-        identity = id_of(ref)
-        return (await read_params(self._db, [identity], await self._db.at(at)))[identity]
-
     async def log_params(self, ref: Ref, params: object, *, mask_secrets: bool = True) -> None:
         """Add or replace parameters of an execution in any state, 200 to a transaction. Raises `NotFound`."""
         identity = id_of(ref)
@@ -174,48 +149,3 @@ class RunManager:
                 write_params(self._db, txn, identity, batch)
 
             await self._db.transact("log parameters", build)
-
-    async def files(self, ref: Ref, *, at: int | None = None) -> dict[str, Artifact]:
-        """Return the files and directories that a run has logged, by name; of several with one name, the last."""
-        files = [
-            each
-            for each in await self._backend.reader.neighbours(ref, EdgeCode.OUTPUTS, at, Artifact)
-            if each.type == FILE_TYPE
-        ]
-        files.sort(key=lambda each: (each.name, each.create_time_ms, each.created))
-        return {each.name or "": each for each in files}
-
-    async def cancel(self, ref: Ref, reason: str = "cancelled from outside") -> Execution:
-        """End a run as ``CANCELED``. Its process keeps running, but can neither reclaim it nor publish outputs.
-
-        Raises `WrongState` unless it is an unfinished run.
-        """
-        ended = await end_run(self._backend, id_of(ref), CANCELED, storable_text(reason)[:ERROR_CHARACTERS_MAX])
-        if ended is None:
-            found = await self._backend.reader.get(ref, at=self._db.newest_revision)
-            raise WrongState(f"{found.label} is {getattr(found, 'state', 'a context')}, and not an unfinished run")
-        return ended
-
-    async def reap(self) -> list[Execution]:
-        """Mark the executions whose lease has expired as ``FAILED``, and return them. Any client may call it.
-
-        It also finishes the deletions and renames, and rolls back publications, that dead processes left incomplete,
-        and merges the recent metric points of all objects that hold no lease.
-        """
-        keys, revision = self._db.keys, await self._db.revision()
-        if any(await self._db.fetch_prefixes([keys.deletions, keys.renamings, keys.stagings], revision)):
-            await self._deleter.finish_deletions()
-            await self._backend.renamer.finish()
-            await roll_back_dead(self._db)
-            revision = await self._db.revision()
-        found: list[Execution] = []
-        async for page in self._db.scan_prefix(self._db.keys.running, revision, keys_only=True):
-            ids = [trailing_id(item.key) for item in page]
-            liveness = await self._db.fetch_all([self._db.keys.run_markers(each)[1] for each in ids], revision)
-            for identity, item in zip(ids, liveness, strict=True):
-                if item is None:
-                    ended = await end_run(self._backend, identity, FAILED, LEASE_ENDED, dead=True)
-                    found += [ended] if ended is not None else []
-        with suppress(PermissionDenied, StorageFull):
-            await self._backend.merger.merge_idle(revision)
-        return found

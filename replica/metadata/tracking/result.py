@@ -9,7 +9,7 @@ from typing import Any, Final
 from replica.metadata.arguments import as_dict, as_text, path_to_text, storable_text
 from replica.metadata.errors import InvalidValue
 from replica.metadata.lifecycle.outputs import Output, OutputList, check_unclaimed
-from replica.metadata.lifecycle.records import Begin, End
+from replica.metadata.lifecycle.records import ERROR_CHARACTERS_MAX, Begin, End
 from replica.metadata.model import CANCELED, COMPLETE, FAILED, Kind
 from replica.metadata.properties import (
     PROPERTIES_MAX,
@@ -19,7 +19,6 @@ from replica.metadata.properties import (
     validate_properties,
 )
 from replica.metadata.tracking.flusher import Flusher
-from replica.metadata.tracking.uploader import ERROR_CHARACTERS_MAX
 
 TERMINATED: Final = "terminated by SIGTERM"
 

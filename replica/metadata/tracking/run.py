@@ -15,14 +15,13 @@ from replica.metadata.arguments import storable_text
 from replica.metadata.backend import Backend, BackendOwner
 from replica.metadata.delegation import delegate, facade
 from replica.metadata.errors import InvalidValue, WrongState
-from replica.metadata.lifecycle.records import Begin, End
+from replica.metadata.lifecycle.records import ERROR_CHARACTERS_MAX, Begin, End
 from replica.metadata.model import CANCELED, COMPLETE, FAILED, RUN_TYPE, Artifact, Execution
 from replica.metadata.tracking.file_queue import FileQueue
 from replica.metadata.tracking.owner import Owner
 from replica.metadata.tracking.recorder import Recorder, RunConfig
 from replica.metadata.tracking.result import DeclaredResult
 from replica.metadata.tracking.starter import RunSpec, RunStarter
-from replica.metadata.tracking.uploader import ERROR_CHARACTERS_MAX
 from replica.metadata.tracking.worker import Participant, RunHandle, Worker
 
 EXIT_TIMEOUT_S: Final = 30.0

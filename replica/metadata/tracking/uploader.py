@@ -22,14 +22,17 @@ from replica.metadata.errors import AlreadyExists, NotFound, RunLost, UnitTooLar
 from replica.metadata.lifecycle.attempts import AttemptStarter
 from replica.metadata.lifecycle.creation import built_in_types, create_run, prepare_run
 from replica.metadata.lifecycle.outputs import Publication
-from replica.metadata.lifecycle.records import End, Header
-from replica.metadata.lifecycle.states import is_unfinished, lease_ended, require_owned_run, run_keys, write_state
+from replica.metadata.lifecycle.records import ERROR_CHARACTERS_MAX, End, Header
+from replica.metadata.lifecycle.states import (
+    require_owned_run,
+    run_keys,
+    write_result,
+)
 from replica.metadata.metrics.rows import pack_rows
-from replica.metadata.model import COMPLETE, FAILED, FILE_TYPE, MODEL_TYPE, RUN_TYPE, AnyObject, Artifact, Execution
+from replica.metadata.model import COMPLETE, FAILED, FILE_TYPE, MODEL_TYPE, AnyObject, Artifact, Execution
 from replica.metadata.objects import staging
 from replica.metadata.objects.params import write_params
 from replica.metadata.objects.tags import decode_tag
-from replica.metadata.objects.writer import updated_object
 from replica.metadata.space.checkpoints import superseded
 from replica.metadata.space.deleter import default_policy, delete_selection
 from replica.metadata.space.planner import Scope
@@ -54,7 +57,6 @@ R = TypeVar("R")
 PERMANENT_ERRORS: Final = (InvalidArgument, AlreadyExists, NotFound, UnitTooLarge, WrongState)
 """Errors that a retry of the same record would raise again."""
 
-ERROR_CHARACTERS_MAX: Final = 2000
 FILE_ERRORS_SHOWN: Final = 5
 TRANSFER_TICK_S: Final = 0.05
 
@@ -447,22 +449,8 @@ class Uploader:
         needs_lease = end.fenced or (heartbeat is not None and not heartbeat.may_reclaim)
 
         async def write(txn: TransactionBuilder) -> list[int]:
-            before = await require_owned_run(backend, txn, header)
-            if end.state == COMPLETE and needs_lease and is_unfinished(before):
-                await txn.require_present(backend.keys.run_markers(header.id)[1], lambda: lease_ended(header.id))
-            if not is_unfinished(before):
-                if end.state == COMPLETE:
-                    raise RunLost(f"execution {header.id} is {before.state}")
-                return []
-            typedef = await backend.types.type_in(txn, "execution", before.type)
-            changes = {"properties": end.properties, "custom": end.custom}
-            if header.attempt is not None and "duration_s" in end.properties and before.type == RUN_TYPE:
-                total_s = before.properties.get("duration_s", 0.0) + end.properties["duration_s"]
-                changes["properties"] = end.properties | {"duration_s": round(total_s, 3)}
-            after = updated_object(typedef, before, changes, state=end.state, error=end.error)
-            outputs = await publication.write(txn)
-            await write_state(backend, txn, before, after, end.time_ms)
-            return outputs
+            is_first = await write_result(backend, txn, header, end, needs_lease=needs_lease)
+            return await publication.write(txn) if is_first else []
 
         action = "complete execution" if end.state == COMPLETE else "end execution"
         await self._commit(log, batch, action, write, prefetch=[backend.keys.staging(header.id)] if end.outputs else [])

@@ -11,8 +11,8 @@ from typing import Annotated, Any, Final, Literal, TypeAlias
 
 import msgspec
 
+from replica.metadata.identifiers import PROXY
 from replica.metadata.mlflow.errors import invalid
-from replica.metadata.mlflow.mapping import PROXY
 from replica.metadata.mlflow.traces.assessments import derive_id
 from replica.metadata.mlflow.validation import require, validate_length
 from replica.metadata.model import now_ms

@@ -9,7 +9,7 @@ from urllib.parse import quote, unquote, unquote_plus
 
 from replica.datasets.content.drivers import is_chained
 from replica.datasets.content.sources import absolute_uri, local_path
-from replica.metadata.mlflow.mapping import PROXY
+from replica.metadata.identifiers import PROXY
 
 OBJECT_STORES: Final = ("s3://", "gs://", "gcs://", "abfs://", "az://")
 """Locations that MLflow and fsspec spell alike."""

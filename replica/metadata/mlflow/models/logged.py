@@ -12,10 +12,11 @@ import msgspec
 
 from replica.metadata.backend import Backend
 from replica.metadata.errors import NotFound, WrongState
+from replica.metadata.identifiers import MODEL_PREFIX, mlflow_experiment_id
 from replica.metadata.mlflow.entities import Metric, Pair, json_number
 from replica.metadata.mlflow.errors import MlflowError, invalid, not_found
 from replica.metadata.mlflow.experiments import ExperimentStore, require_active
-from replica.metadata.mlflow.mapping import MODEL_PREFIX, artifact_uri_in, experiment_id_of
+from replica.metadata.mlflow.mapping import artifact_uri_in
 from replica.metadata.mlflow.models import mapping
 from replica.metadata.mlflow.models.entities import LoggedModel, LoggedModelData, LoggedModelInfo, ModelStatus
 from replica.metadata.mlflow.models.locations import Locations
@@ -164,7 +165,7 @@ class LoggedModelStore:
         contexts = {each: [trailing_id(item.key) for item in items] for each, items in zip(ids, edges, strict=True)}
         experiments = await self._experiments.among([other for each in contexts.values() for other in each], revision)
         experiment_ids = {
-            each: next((experiment_id_of(experiments[other]) for other in others if other in experiments), "0")
+            each: next((mlflow_experiment_id(experiments[other]) for other in others if other in experiments), "0")
             for each, others in contexts.items()
         }
         return [

@@ -9,11 +9,11 @@ import msgspec
 
 from replica.metadata.backend import Backend
 from replica.metadata.errors import UnknownType
+from replica.metadata.identifiers import mlflow_experiment_id
 from replica.metadata.mlflow.entities import Metric
 from replica.metadata.mlflow.errors import invalid
 from replica.metadata.mlflow.experiments import ExperimentStore
 from replica.metadata.mlflow.filters import LISTS, NUMERIC, TEXT, Condition, Grammar, compile_condition, parse_filter
-from replica.metadata.mlflow.mapping import experiment_id_of
 from replica.metadata.mlflow.models.entities import DatasetFilter, LoggedModel, LoggedModelInfo, ModelOrder, ModelStatus
 from replica.metadata.mlflow.models.logged import LoggedModelStore
 from replica.metadata.mlflow.models.mapping import to_logged_info
@@ -118,7 +118,7 @@ class LoggedModelSearch:
             async for page in self._db.scan(*type_range(members, number), revision, keys_only=True):
                 for each in await self._backend.reader.read_stored([trailing_id(item.key) for item in page], revision):
                     if isinstance(each, Artifact) and not is_deleted(each):
-                        rows[each.id] = _Row(each, to_logged_info(each, {}, experiment_id_of(experiment)))
+                        rows[each.id] = _Row(each, to_logged_info(each, {}, mlflow_experiment_id(experiment)))
         return list(rows.values())
 
     async def _values(self, rows: Sequence[_Row], condition: Condition, revision: int) -> list[Any]:

@@ -18,9 +18,10 @@ import msgspec
 
 from replica.metadata.assets.renaming import RETIRED
 from replica.metadata.assets.stages import STAGES, stage_of
+from replica.metadata.identifiers import MODEL_PREFIX
 from replica.metadata.mlflow.entities import Metric, Pair, to_pairs
 from replica.metadata.mlflow.errors import invalid
-from replica.metadata.mlflow.mapping import MODEL_PREFIX, SPELLING
+from replica.metadata.mlflow.mapping import SPELLING
 from replica.metadata.mlflow.models.entities import LoggedModelInfo, ModelStatus, ModelVersion
 from replica.metadata.mlflow.validation import validate_length, validate_pairs
 from replica.metadata.model import (

@@ -6,10 +6,10 @@ import asyncio
 from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import Final
 
+from replica.metadata.identifiers import mlflow_experiment_id
 from replica.metadata.mlflow.errors import invalid
 from replica.metadata.mlflow.experiments import ExperimentStore
 from replica.metadata.mlflow.filters import ATTRIBUTE, Order, parse_filter
-from replica.metadata.mlflow.mapping import experiment_id_of
 from replica.metadata.mlflow.paging import (
     SortKey,
     decode_token,
@@ -57,7 +57,7 @@ class TraceSearch:
         """Return the traces that exist, each with MLflow's id of its experiment."""
         records, revision = await self._table.read(trace_ids)
         found = await self._experiments.among([record.experiment for record in records], revision)
-        return [(experiment_id_of(found[each.experiment]), each) for each in records if each.experiment in found]
+        return [(mlflow_experiment_id(found[each.experiment]), each) for each in records if each.experiment in found]
 
     async def spans(self, record: TraceRecord) -> list[Span]:
         """Return a trace's spans. If OTLP has not brought them all, the client may have uploaded them as a file."""
@@ -78,7 +78,7 @@ class TraceSearch:
         located = dict(pair for pair, item in zip(known, items, strict=False) if item is not None)
         unknown = sorted(set(experiment_ids).difference(located.values()))
         for found in filter(None, await map_concurrently(lambda each: self._experiments.find(each, revision), unknown)):
-            located[found.id] = experiment_id_of(found)
+            located[found.id] = mlflow_experiment_id(found)
             self._native_ids[located[found.id]] = found.id
         return located, revision
 

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 from replica.datasets.content.errors import ContentError, NoData, UnsafeName
 from replica.datasets.content.listing import list_files
 from replica.datasets.content.sources import Source, absolute_uri
+from replica.metadata.identifiers import PROXY
 from replica.metadata.mlflow.files import record_upload
-from replica.metadata.mlflow.mapping import PROXY
 from replica.metadata.mlflow.models.locations import Locations, is_inside, proxied_path
 from replica.metadata.transfer.mlflow.job import ImportJob, is_name
 from replica.metadata.transfer.mlflow.moves import MovedFiles

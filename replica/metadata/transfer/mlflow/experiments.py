@@ -10,10 +10,12 @@ from contextlib import suppress
 from typing import Any
 
 from replica.metadata.errors import NotFound, UnitTooLarge, UnknownType
+from replica.metadata.identifiers import EXPERIMENT_PREFIX, mlflow_experiment_id
 from replica.metadata.mlflow import mapping
 from replica.metadata.mlflow.entities import ACTIVE, DELETED, Dataset, Experiment
 from replica.metadata.mlflow.models.locations import proxied_path
 from replica.metadata.model import (
+    ARTIFACT_URI,
     DATASET_REFERENCE_TYPE,
     DELETED_PROPERTY,
     EXPERIMENT,
@@ -134,9 +136,9 @@ class ExperimentImporter:
             await job.record(origin, b"%d" % here.id)
         here = await self._update(here, row, tags)
         merged = "merged into " if row["creation_time"] and here.create_time_ms != row["creation_time"] else ""
-        if merged or (mapping.experiment_id_of(here), here.name) != (given, row["name"]):
+        if merged or (mlflow_experiment_id(here), here.name) != (given, row["name"]):
             job.report.renamed.append(
-                f"experiment {given} {row['name']!r} is {merged}experiment {mapping.experiment_id_of(here)} "
+                f"experiment {given} {row['name']!r} is {merged}experiment {mlflow_experiment_id(here)} "
                 f"{here.name!r} here"
             )
         self._contexts[given] = here
@@ -144,7 +146,7 @@ class ExperimentImporter:
 
     async def _same_experiment(self, row: Row) -> AnyObject | None:
         """Return the experiment that an earlier release imported, or an active one with the same name."""
-        same_id = await self._job.by_external_id(f"{mapping.EXPERIMENT_PREFIX}{row['experiment_id']}")
+        same_id = await self._job.by_external_id(f"{EXPERIMENT_PREFIX}{row['experiment_id']}")
         if isinstance(same_id, Context) and same_id.create_time_ms == row["creation_time"]:
             return same_id
         named = await self._named(shorten(str(row["name"])))
@@ -181,13 +183,11 @@ class ExperimentImporter:
 
     async def _set_location(self, here: Context, row: Row, *, first: bool) -> Context:
         """Set the location of an experiment that an earlier release imported, or whose files were moved or copied."""
-        stored, wanted = here.custom.get(mapping.ARTIFACT_URI), self._location(row)
+        stored, wanted = here.custom.get(ARTIFACT_URI), self._location(row)
         if stored is None and first and wanted not in {"", mapping.artifact_location_of(here)}:
-            return await self._job.rewrite(here, custom=here.custom | {mapping.ARTIFACT_URI: wanted})
+            return await self._job.rewrite(here, custom=here.custom | {ARTIFACT_URI: wanted})
         if stored is not None and has_moved(stored, wanted, row["artifact_location"]):
-            return await self._job.rewrite(
-                here, custom=merge_properties(here.custom, {mapping.ARTIFACT_URI: wanted or None})
-            )
+            return await self._job.rewrite(here, custom=merge_properties(here.custom, {ARTIFACT_URI: wanted or None}))
         return here
 
     async def _import_dataset(self, row: Row) -> None:
@@ -199,7 +199,7 @@ class ExperimentImporter:
         )
         dataset = Dataset(shorten(name), digest, kind, source, row["dataset_schema"], row["dataset_profile"])
         origin = job.origin_key("dataset", row["dataset_uuid"])
-        fields = mapping.dataset_fields(mapping.experiment_id_of(experiment), dataset)
+        fields = mapping.dataset_fields(mlflow_experiment_id(experiment), dataset)
         here = await job.by_external_id(fields["external_id"])
         job.count("artifacts", added=here is None, there=here is not None)
         while here is None:

@@ -169,13 +169,7 @@ class ImportJob:
         async def build(txn: TransactionBuilder) -> A:
             if (await self.backend.writer.read_for_update(txn, before.id)).revision != before.revision:
                 raise Conflict(f"{before.label} was changed during the import")
-            after = msgspec.structs.replace(before, revision=0, **changes)
-            typedef = await self.backend.types.type_in(txn, before.kind, before.type)
-            if after.name != before.name:
-                txn.delete(self.keys.name_entry(typedef, before.name or "", before.id))
-                await self.backend.writer.claim_name(txn, typedef, after.name or "", before.id)
-            self.backend.writer.write(txn, typedef, before, after)
-            return after
+            return await self.backend.writer.replace(txn, before, msgspec.structs.replace(before, **changes))
 
         return await self.backend.db.transact("import", build, reading=True)
 

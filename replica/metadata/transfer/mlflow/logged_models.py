@@ -7,8 +7,8 @@ from typing import Any, Final, get_args
 
 from msgspec.structs import replace
 
+from replica.metadata.identifiers import MODEL_PREFIX, mlflow_experiment_id
 from replica.metadata.mlflow.entities import ACTIVE, DELETED, Metric
-from replica.metadata.mlflow.mapping import MODEL_PREFIX, experiment_id_of
 from replica.metadata.mlflow.models import mapping
 from replica.metadata.mlflow.models.entities import ModelStatus
 from replica.metadata.model import DELETED_PROPERTY, LOGGED_MODEL_TYPE, Artifact, Point, is_deleted, now_ms
@@ -59,7 +59,7 @@ class LoggedModelImporter:
         )
         tags = self._registry.with_prompt_names(self._registry.with_names(tags, mapping.VERSIONS_TAG))
         location = str(row["artifact_location"] or "")
-        uri, _ = await self._copier.copy(location, f"{experiment_id_of(experiment)}/models/{model_id}/artifacts")
+        uri, _ = await self._copier.copy(location, f"{mlflow_experiment_id(experiment)}/models/{model_id}/artifacts")
         details = mapping.LoggedDetails(
             artifact_uri=uri,
             status=dict(enumerate(get_args(ModelStatus))).get(row["status"], "LOGGED_MODEL_STATUS_UNSPECIFIED"),

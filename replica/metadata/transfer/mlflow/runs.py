@@ -11,10 +11,26 @@ from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from replica.metadata.mlflow import MlflowError, mapping
+from replica.metadata.errors import AlreadyExists
+from replica.metadata.identifiers import EXPERIMENT_PREFIX, MODEL_PREFIX, mlflow_experiment_id
+from replica.metadata.lifecycle.experiments import write_membership
+from replica.metadata.lifecycle.states import report_state
+from replica.metadata.mlflow import mapping
 from replica.metadata.mlflow.entities import ACTIVE, DELETED, RunInfo, to_pairs
-from replica.metadata.mlflow.mapping import ARTIFACT_URI, PARENT_TAG, RUN_NAME_TAG, SPELLING
-from replica.metadata.model import DELETED_PROPERTY, RUN_TYPE, RUNNING, Context, EdgeKind, Execution, Point, is_deleted
+from replica.metadata.mlflow.mapping import PARENT_TAG, RUN_NAME_TAG, SPELLING
+from replica.metadata.model import (
+    ARTIFACT_URI,
+    DELETED_PROPERTY,
+    END_TIME,
+    RUN_TYPE,
+    RUNNING,
+    SCHEDULED,
+    Context,
+    EdgeKind,
+    Execution,
+    Point,
+    is_deleted,
+)
 from replica.metadata.objects.params import batches, write_params
 from replica.metadata.objects.spellings import parse_param, spelling_of
 from replica.metadata.objects.tags import decode_tag
@@ -81,7 +97,7 @@ class RunImporter:
         if PARENT_TAG in tags:
             tags[PARENT_TAG] = source.reference_to_run(tags[PARENT_TAG]) or ""
         tags |= {SPELLING + key: text for key, text in params.items() if spelling_of(text) and is_name(SPELLING + key)}
-        run_id, experiment_id = run_id_here(given), mapping.experiment_id_of(experiment)
+        run_id, experiment_id = run_id_here(given), mlflow_experiment_id(experiment)
         self._new_ids += run_id != given
         location = str(row["artifact_uri"] or "")
         uri, files = await self._copier.copy(location, f"{experiment_id}/{run_id}/artifacts")
@@ -154,7 +170,7 @@ class RunImporter:
 
     async def _update(self, identity: int, attributes: Fields, experiment: Context, deleted_time: int) -> None:
         """Change attributes of a run in any lifecycle stage."""
-        store, writer = self._job.store, self._job.backend.writer
+        store, backend, writer = self._job.store, self._job.backend, self._job.backend.writer
 
         async def build(txn: TransactionBuilder) -> None:
             before = await writer.read_for_update(txn, identity)
@@ -163,7 +179,7 @@ class RunImporter:
             fields = mapping.run_fields(
                 replace(current, **attributes), before.custom.get(DELETED_PROPERTY, deleted_time)
             )
-            cleared = dict.fromkeys((DELETED_PROPERTY, ARTIFACT_URI, mapping.END_TIME, mapping.SCHEDULED))
+            cleared = dict.fromkeys((DELETED_PROPERTY, ARTIFACT_URI, END_TIME, SCHEDULED))
             fields["custom"] = merge_properties(before.custom, cleared | fields["custom"])
             fields["properties"] = merge_properties(before.properties, {"duration_s": None} | fields["properties"])
             if before.type != RUN_TYPE:  # its names are unique, and it may not declare a duration
@@ -171,20 +187,19 @@ class RunImporter:
                 if before.name is None:
                     fields["custom"][mapping.RUN_NAME] = fields.pop("name") or ""
             fields["name"] = fields.get("name") or before.name
-            after = await store.runs.write(txn, before, replace(before, **fields))
-            for key in self._keys.run_markers(identity) if after.state != before.state else ():
-                (txn.put if after.state == RUNNING else txn.delete)(key)
+            after = replace(before, **fields)
+            if after.state == before.state:
+                await writer.replace(txn, before, after)
+            else:
+                await report_state(backend, txn, before, after)
             if "experiment_id" in attributes:
-                old = await store.experiments.resolve(current.experiment_id, txn.revision)
-                for key in self._keys.edge("member", identity, old.id):
-                    txn.delete(key)
-                await writer.link(txn, "member", identity, experiment.id)
+                await write_membership(backend, txn, identity, experiment.id)
 
         try:
             await self._db.transact("import", build, reading=True)
             self._job.count("executions", updated=1)
-        except MlflowError as error:  # its new name is taken
-            self._job.conflict(f"the run {identity} keeps its own values of {', '.join(attributes)}: {error.message}")
+        except AlreadyExists as error:  # its new name
+            self._job.conflict(f"the run {identity} keeps its own values of {', '.join(attributes)}: {error.reason}")
 
     async def _remove(self, merge: Merge) -> None:
         job, run_id = self._job, run_id_here(merge.identity)
@@ -208,7 +223,7 @@ class RunImporter:
             await self._job.metadata.define_type(former.type, kind="execution", properties=declared)
         # That release put the runs of a second database into the first one's experiment with the same id.
         contexts = await backend.reader.contexts_of(former)
-        wrong = [each.id for each in contexts if (each.external_id or "").startswith(mapping.EXPERIMENT_PREFIX)]
+        wrong = [each.id for each in contexts if (each.external_id or "").startswith(EXPERIMENT_PREFIX)]
         name = {mapping.RUN_NAME: fields["name"]} if fields["name"] and former.name is None else {}
 
         async def build(txn: TransactionBuilder) -> None:
@@ -225,9 +240,7 @@ class RunImporter:
             )
             txn.delete(self._keys.external(before.external_id or ""))
             txn.put(self._keys.external(fields["external_id"]), b"%d" % before.id)
-            await self._job.store.runs.write(txn, before, after)
-            for key in self._keys.run_markers(before.id) if after.state == RUNNING else ():
-                txn.put(key)
+            await report_state(backend, txn, before, after)
             for key in [key for each in wrong for key in self._keys.edge("member", before.id, each)]:
                 txn.delete(key)
             await backend.writer.link(txn, "member", before.id, experiment.id)
@@ -266,9 +279,7 @@ class RunImporter:
                 job.imported("input_tags", len(tags))
         for way in ("INPUT", "OUTPUT"):
             for row in source.rows("inputs", source_type=f"RUN_{way}", source_id=run_id):
-                if (
-                    model := await job.read(self._keys.external(f"{mapping.MODEL_PREFIX}{row['destination_id']}"))
-                ) is None:
+                if (model := await job.read(self._keys.external(f"{MODEL_PREFIX}{row['destination_id']}"))) is None:
                     continue
                 role = mapping.output_role(row["step"] or 0) if way == "OUTPUT" else "model"
                 link = _Link("output" if way == "OUTPUT" else "input", int(model), role)

@@ -7,8 +7,8 @@ from typing import Any, Final
 
 from replica.metadata.assets.stages import ACTIVE_STAGES, ARCHIVED_STAGE, NO_STAGE, STAGES
 from replica.metadata.assets.versions import next_version
+from replica.metadata.identifiers import MODEL_PREFIX, PROXY
 from replica.metadata.mlflow import MlflowError
-from replica.metadata.mlflow.mapping import MODEL_PREFIX, PROXY
 from replica.metadata.mlflow.models import mapping
 from replica.metadata.model import (
     ARCHIVED,

@@ -1,0 +1,73 @@
+"""Changes to a run that any client may make, in any state: its name, its experiment and its parent."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from replica.metadata.backend import Backend
+from replica.metadata.identifiers import artifact_uri_of, mlflow_experiment_id
+from replica.metadata.lifecycle.experiments import (
+    ensure_experiment,
+    read_experiment,
+    require_active,
+    write_membership,
+)
+from replica.metadata.lifecycle.states import read_run
+from replica.metadata.model import ARTIFACT_URI, EXPERIMENT
+from replica.metadata.properties import validate_name
+from replica.metadata.storage.keys import EdgeCode, trailing_id
+from replica.metadata.storage.transaction import TransactionBuilder
+
+ANCESTORS_MAX: Final = 30
+"""A run with more ancestors gets no edge to its parent, because the check for a cycle reads them all."""
+
+
+async def rename_run(backend: Backend, identity: int, name: str) -> None:
+    """Rename a run. Its end time stays. Raises `NotFound`, `InvalidValue` and `AlreadyExists`."""
+
+    async def build(txn: TransactionBuilder) -> None:
+        before = await read_run(backend, txn, identity)
+        await backend.writer.replace(txn, before, replace(before, name=validate_name("the name of a run", name)))
+
+    await backend.db.transact("rename run", build, reading=True)
+
+
+async def move_run(backend: Backend, identity: int, experiment: int | str) -> None:
+    """Move a run to an active experiment, which is created if it is named. The run's artifact URI stays."""
+    await backend.types.define_built_in(EXPERIMENT)
+
+    async def build(txn: TransactionBuilder) -> None:
+        before, target = await read_run(backend, txn, identity), experiment
+        if isinstance(target, str):
+            target = await ensure_experiment(backend, txn, target, await backend.db.serial())
+        if target not in txn.created:
+            require_active(await read_experiment(backend, txn, target))
+        uri = artifact_uri_of(before, mlflow_experiment_id(*await write_membership(backend, txn, identity, target)))
+        await backend.writer.replace(txn, before, replace(before, custom={**before.custom, ARTIFACT_URI: uri}))
+
+    await backend.db.transact("move run", build, reading=True)
+
+
+async def write_parent(backend: Backend, txn: TransactionBuilder, identity: int, parent: int | None) -> bool:
+    """Replace the ``part`` edge of a run, with none if ``parent`` is a descendant. Returns True if it had one."""
+    keys, is_new = backend.keys, identity in txn.created
+    former = [] if is_new else await txn.get_prefix(keys.edges_of(identity, EdgeCode.PARENT_RUN))
+    for key in (key for edge in former for key in keys.edge("part", identity, trailing_id(edge.key))):
+        txn.delete(key)
+    if parent is not None and (is_new or await _is_acyclic(backend, txn, identity, parent)):
+        await backend.writer.link(txn, "part", identity, parent)
+    txn.touched[identity] = None
+    return bool(former)
+
+
+async def _is_acyclic(backend: Backend, txn: TransactionBuilder, identity: int, ancestor: int) -> bool:
+    for _ in range(ANCESTORS_MAX):
+        if ancestor == identity:
+            return False
+        edges = await txn.get_prefix(backend.keys.edges_of(ancestor, EdgeCode.PARENT_RUN))
+        if not edges:
+            return True
+        ancestor = trailing_id(edges[0].key)
+    return False

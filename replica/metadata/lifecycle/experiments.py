@@ -1,0 +1,75 @@
+"""Experiments: contexts of type ``synod.experiment``. A run's experiment is the oldest one that it is a member of."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from replica.client import KeyValue
+from replica.metadata.backend import Backend
+from replica.metadata.errors import NotFound, WrongState
+from replica.metadata.identifiers import artifact_uri_of, mlflow_experiment_id
+from replica.metadata.model import EXPERIMENT, Context, Execution, is_deleted
+from replica.metadata.objects.writer import new_object
+from replica.metadata.storage.codec import decode_object
+from replica.metadata.storage.keys import EdgeCode, trailing_id, type_number
+from replica.metadata.storage.transaction import TransactionBuilder
+
+
+async def experiments_among(backend: Backend, ids: Iterable[int], revision: int) -> dict[int, Context]:
+    """Return those of the objects that are experiments, in id order."""
+    ids = sorted(set(ids))
+    typedef = await backend.types.find_type("context", EXPERIMENT, revision) if ids else None
+    wanted = [each for each in ids if typedef is not None and type_number(each) == typedef.number]
+    return {each.id: each for each in await backend.reader.read_stored(wanted, revision) if isinstance(each, Context)}
+
+
+async def experiments_at(backend: Backend, edges: Iterable[KeyValue], revision: int) -> list[Context]:
+    """Return the experiments that an object's ``member`` edges lead to, in id order."""
+    return list((await experiments_among(backend, (trailing_id(edge.key) for edge in edges), revision)).values())
+
+
+async def experiments_of(backend: Backend, txn: TransactionBuilder, identity: int) -> list[Context]:
+    """Return an object's experiments, and require that it is not moved before the commit."""
+    edges = await txn.get_prefix(backend.keys.edges_of(identity, EdgeCode.CONTEXTS))
+    return await experiments_at(backend, edges, txn.revision)
+
+
+async def read_artifact_uri(backend: Backend, run: Execution, revision: int) -> str:
+    """Return the URI of the directory to which MLflow's clients upload a run's files."""
+    (edges,) = await backend.db.fetch_prefixes([backend.keys.edges_of(run.id, EdgeCode.CONTEXTS)], revision)
+    return artifact_uri_of(run, mlflow_experiment_id(*await experiments_at(backend, edges, revision)))
+
+
+async def read_experiment(backend: Backend, txn: TransactionBuilder, identity: int) -> Context:
+    """Read an experiment, and require that it is unchanged at commit. Raises `NotFound`."""
+    item = await txn.get(backend.keys.object(identity))
+    found = None if item is None else decode_object(item)
+    if not isinstance(found, Context) or found.type != EXPERIMENT:
+        raise NotFound(f"there is no experiment {identity}")
+    return found
+
+
+async def ensure_experiment(backend: Backend, txn: TransactionBuilder, name: str, serial: int) -> int:
+    """Return the id of the experiment with a name, which the transaction creates if there is none."""
+    typedef = await backend.types.type_in(txn, "context", EXPERIMENT)
+    if (item := await txn.peek(backend.keys.name(typedef.number, name))) is not None:
+        return int(item.value)
+    created = new_object(Context, typedef, serial, name=name)
+    await backend.writer.create(txn, typedef, created)
+    return created.id
+
+
+async def write_membership(backend: Backend, txn: TransactionBuilder, run: int, experiment: int) -> list[Context]:
+    """Make an experiment the only one of a run. Returns those that it had."""
+    former = await experiments_of(backend, txn, run)
+    for key in (key for each in former for key in backend.keys.edge("member", run, each.id)):
+        txn.delete(key)
+    await backend.writer.link(txn, "member", run, experiment)
+    return former
+
+
+def require_active(experiment: Context) -> Context:
+    """Return an experiment unless it is soft-deleted. Raises `WrongState`."""
+    if is_deleted(experiment):
+        raise WrongState(f"{experiment.label} is marked as deleted: restore it first")
+    return experiment
