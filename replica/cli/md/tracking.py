@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 @click.option("--list", "only_list", is_flag=True, help="Print what is in the spool, and upload nothing.")
 @click.option("--discard", is_flag=True, help="Delete the DIRECTORIES' runs instead of uploading them.")
 @click.option("--assume-dead", is_flag=True, help="The DIRECTORIES' jobs on other hosts have ended: finish their runs.")
-@click.option("--independent", is_flag=True, help="Ranks whose key no rank 0 uses get runs of their own.")
+@click.option("--independent", is_flag=True, help="Ranks whose rank 0 never came start or resume their runs.")
 @connection_options
 def sync(
     *,

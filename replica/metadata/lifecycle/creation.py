@@ -9,13 +9,14 @@ import msgspec
 
 from replica.metadata.backend import Backend
 from replica.metadata.errors import NotFound
-from replica.metadata.lifecycle.experiments import ensure_experiment
+from replica.metadata.lifecycle.experiments import ensure_experiment, experiments_of
 from replica.metadata.lifecycle.records import Begin
 from replica.metadata.lifecycle.states import write_run
 from replica.metadata.model import (
     EXPERIMENT,
     RUNNING,
     Execution,
+    is_deleted,
 )
 from replica.metadata.objects.writer import new_object
 from replica.metadata.storage.transaction import TransactionBuilder
@@ -64,14 +65,19 @@ async def create_run(
         for role, artifact in begin.inputs:
             await backend.types.expect_kind(artifact, "artifact")
             await backend.writer.link(txn, "input", artifact, created.id, role)
+        contexts = set()
         for each in begin.contexts:
             context = await ensure_experiment(backend, txn, each, experiments[each]) if isinstance(each, str) else each
             await backend.types.expect_kind(context, "context")
             await backend.writer.link(txn, "member", created.id, context)
+            contexts.add(context)
         if begin.parent is not None:
             parent = await _parent(backend, txn, begin.parent)
             await backend.types.expect_kind(parent, "execution")
             await backend.writer.link(txn, "part", created.id, parent)
+            for inherited in await experiments_of(backend, txn, parent) if begin.inherits_experiments else ():
+                if inherited.id not in contexts and not is_deleted(inherited):
+                    await backend.writer.link(txn, "member", created.id, inherited.id)
         for tag, value in begin.tags.items():
             if value is not None:
                 backend.tags.write_tag(txn, created.id, tag, None, value)

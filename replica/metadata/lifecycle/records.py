@@ -29,6 +29,8 @@ class Begin(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """An id, or the external id of a run that may not have one yet."""
     tags: dict[str, str | None] = {}
     time_ms: int = 0
+    inherits_experiments: bool = False
+    """The run also joins the experiments of its parent."""
 
 
 class Launch(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

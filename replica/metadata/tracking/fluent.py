@@ -87,7 +87,7 @@ def start_run(
     name: str | None = None,
     *,
     params: object = None,
-    experiment: str = "default",
+    experiment: str | None = None,
     tags: Mapping[str, str | None] | None = None,
     parent: SyncRun | Ref | str | None = None,
     resume: Ref | str | None = None,
@@ -114,6 +114,7 @@ def start_run(
     Args:
         name: need not be unique.
         params: a mapping, dataclass or argparse namespace; nested values get dotted names.
+        experiment: by default ``default``, and with ``parent`` also the experiments of that run.
         parent: the parent run.
         resume: the id of a failed or cancelled run to continue instead.
         key: a name of your choice, such as a job id. The experiment's run with this key is resumed, or else created.
@@ -141,11 +142,11 @@ def start_run(
         location = os.path.abspath(os.path.expanduser(location))
     step, run_tags = None if step is None else validate_step(step), validate_tags(tags)
     launch = detect_launch(os.environ, rank, attempt)
-    validate_name("the name of an experiment", experiment)
+    context = "default" if experiment is None else validate_name("the name of an experiment", experiment)
     continued: int | str | None = None if resume is None else run_id_of(resume)
     if key is not None:
         key = run_tags[KEY_TAG] = validate_label("the key of a run", key)
-        continued = external_id_for(experiment, key)
+        continued = external_id_for(context, key)
     own_attempt = None
     if continued is not None:
         own_attempt = Attempt(run=continued, launch=launch, time_ms=now_ms(), step=step, reopen=bool(reopen))
@@ -154,7 +155,8 @@ def start_run(
     begin = Begin(
         type=RUN_TYPE,
         name=None if name is None else validate_name("a name", name),
-        contexts=[experiment],
+        contexts=[context],
+        inherits_experiments=experiment is None and parent is not None,
         parent=parent.ref if isinstance(parent, SyncRun) else None if parent is None else run_id_of(parent),
         tags=run_tags,
         properties=provenance(),

@@ -15,7 +15,7 @@ from replica.cli.md.tracking import sync
 from replica.metadata import InvalidValue, NotFound, RunLost, WrongState
 from replica.metadata.check import check
 from replica.metadata.lifecycle import attempts
-from replica.metadata.model import now_ms
+from replica.metadata.model import DELETED_PROPERTY, now_ms
 from replica.metadata.tracking import fluent, owner, ranks, worker
 from replica.metadata.tracking.launch import detect_launch
 from replica.metadata.tracking.recovery import spooled_runs, upload_run
@@ -112,6 +112,32 @@ def test_a_key_belongs_to_one_experiment_and_is_freed_with_its_run(job):
     assert len({first.id, other.id, job.start().id}) == 3
     with pytest.raises(NotFound):
         job.start(key=None, resume=first.id)
+
+
+@pytest.mark.parametrize("offline", [False, True])
+def test_a_child_also_joins_the_experiment_of_its_parent_and_its_key_stays_in_default(job, monkeypatch, offline):
+    monkeypatch.setattr(fluent, "now_ms", now_ms)  # the clock of runs without a key
+    with job.start(name="parent", key=None, experiment="sweep", offline=offline) as parent:
+        with job.start(name="child", key=None, parent=parent, offline=offline) as child:
+            job.start(name="grandchild", key=None, parent=child, offline=offline).finish()
+        for name in ("default", "other"):
+            job.start(name=name, key=None, parent=parent, experiment=name, offline=offline).finish()
+        log(job.start(name="keyed", parent=parent, offline=offline), [1]).finish(PREEMPTED)
+    log(job.start(offline=offline), [2]).finish()
+    assert job.sync() == []
+    runs = {run.name: run for run in job.md.find("synod.run")}
+    assert {name: {each.name for each in job.md.contexts_of(run)} for name, run in runs.items()} == {
+        "parent": {"sweep"},
+        **{name: {"default", "sweep"} for name in ("child", "grandchild", "keyed")},
+        **{name: {name} for name in ("default", "other")},
+    }
+    assert [point.value for point in job.md.metric(runs["keyed"], "loss")] == [1, 2]
+
+
+def test_a_child_does_not_join_a_deleted_experiment(job):
+    with job.start(key=None, experiment="sweep") as parent:
+        job.md.update(job.md.contexts_of(parent.id)[0], custom={DELETED_PROPERTY: 1})
+        assert [each.name for each in job.md.contexts_of(job.start(parent=parent).id)] == ["default"]
 
 
 def test_bad_arguments_are_refused(job):
@@ -258,6 +284,7 @@ def test_ranks_in_other_job_steps_join_the_attempt_of_their_mpirun(job, become_r
         leader = job.start(step=launch, offline=offline)
         early.finish(error)
         leader.finish(error)
+        fluent.now_ms()  # launches are further apart than their ranks
     assert job.sync() == []
     assert (job.run.state, job.values(), spooled_runs()) == ("COMPLETE", [0, 1, 1], [])
 
