@@ -24,8 +24,9 @@ from replica.metadata.model import (
     now_ms,
 )
 from replica.metadata.objects.tags import NOTE
-from replica.metadata.query.filters import NAMESPACES, Field
+from replica.metadata.query.filters import NAMESPACES
 from replica.metadata.query.plan import NO_RELATED_DATA, RelatedData, field_getter, parse_order
+from replica.metadata.query.syntax import Field
 
 SELECTED_MAX: Final = 30
 

@@ -10,8 +10,8 @@ from replica.metadata.errors import StaleRevision
 from replica.metadata.metrics.summaries import summarize
 from replica.metadata.model import EXPERIMENT, AnyObject, MetricSummary
 from replica.metadata.objects.params import read_params
-from replica.metadata.query.filters import Field
 from replica.metadata.query.plan import RelatedData
+from replica.metadata.query.syntax import Field
 from replica.metadata.storage.keys import EDGE_CODES, trailing_id
 
 
@@ -49,7 +49,7 @@ async def read_related(
     wanted = None if fields is None else list(fields)
 
     def names(namespace: str) -> list[str] | None:
-        return None if wanted is None else list(dict.fromkeys(each.name for each in wanted if each.of == namespace))
+        return None if wanted is None else list(dict.fromkeys(each.key for each in wanted if each.entity == namespace))
 
     def ids_for(namespace: str) -> list[int]:
         return [] if names(namespace) == [] else ids

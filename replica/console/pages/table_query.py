@@ -12,7 +12,8 @@ from replica.console.pages.query_params import choice_param, integer_param
 from replica.console.rendering import PLURALS, build_url
 from replica.metadata import AsyncMetadata, FilterError, Page
 from replica.metadata.model import ACTIVE_FILTER, DELETED_FILTER, REGISTERED_MODEL_TYPE, Kind
-from replica.metadata.query.filters import Or, parse
+from replica.metadata.query.filters import parse
+from replica.metadata.query.syntax import Junction
 
 ROWS: Final = 100
 ROWS_MAX: Final = 1000
@@ -83,7 +84,8 @@ class TableQuery(msgspec.Struct, frozen=True, kw_only=True):
     def full_filter(self) -> str:
         """Return the visitor's filter with the conditions of the other settings. Raises `FilterError`."""
         node = parse(self.filter)
-        conditions = [] if node is None else [f"({self.filter})" if isinstance(node, Or) else self.filter]
+        alternatives = isinstance(node, Junction) and node.operator == "OR"
+        conditions = [] if node is None else [f"({self.filter})" if alternatives else self.filter]
         if self.experiment:
             conditions.append(f"context_id = {self.experiment}")
         if self.kind != "artifact":

@@ -84,7 +84,7 @@ async def _table(request: Request, kind: Kind, title: str) -> Response:
     values = dict(zip((each.id for each in found), cells(found.items, shown, related), strict=True))
     curves = [
         name
-        for name in dict.fromkeys(each.name for each in fields if groups and each.of == "metrics")
+        for name in dict.fromkeys(each.key for each in fields if groups and each.entity == "metrics")
         if any(name in each.metrics and has_curve(each.metrics[name]) for each in related.values())
     ]
     by_experiment = kind == "execution" and choices and not query.experiment

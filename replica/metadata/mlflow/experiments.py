@@ -17,20 +17,7 @@ from replica.metadata.lifecycle.experiments import experiments_among, experiment
 from replica.metadata.mlflow import mapping
 from replica.metadata.mlflow.entities import ACTIVE, Experiment, Pair, ViewType, in_view
 from replica.metadata.mlflow.errors import MlflowError, already_exists, invalid, not_found
-from replica.metadata.mlflow.filters import (
-    ATTRIBUTE,
-    LISTS,
-    NULLS,
-    NUMERIC,
-    TEXT,
-    Condition,
-    Field,
-    Grammar,
-    Order,
-    compile_condition,
-    parse_filter,
-    parse_order_by,
-)
+from replica.metadata.mlflow.filters import ATTRIBUTE, TEXT, Grammar, parse_filter, parse_order_by
 from replica.metadata.mlflow.mapping import DEFAULT_EXPERIMENT_NAME
 from replica.metadata.mlflow.paging import paginate, validate_max_results
 from replica.metadata.mlflow.tags import split_tags, write_tags
@@ -45,6 +32,8 @@ from replica.metadata.mlflow.validation import (
 from replica.metadata.model import EXPERIMENT, SERIAL_BITS, Context, is_deleted, now_ms
 from replica.metadata.objects.writer import new_object
 from replica.metadata.properties import validate_name
+from replica.metadata.query.evaluator import select
+from replica.metadata.query.syntax import LISTS, NULLS, NUMERIC, Field, Order
 from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.transaction import TransactionBuilder
 
@@ -229,17 +218,20 @@ class ExperimentStore:
     ) -> tuple[list[Experiment], str | None]:
         """Return a page of experiments, and the token of the next. Raises `MlflowError`."""
         validate_max_results(max_results)
-        conditions = [_with_numeric_id(each) for each in parse_filter(source, GRAMMAR)]
+        conditions = [
+            each.map_constants(lambda text: int(normalize_id(text))) if each.field == _ID else each
+            for each in parse_filter(source, GRAMMAR)
+        ]
         orders = [*(parse_order_by(order_by, GRAMMAR) or _DEFAULT_ORDER), Order(_ID, descending=True)]
         revision = await self._db.revision()
         found = [each for each in await self.all(revision) if in_view(view, deleted=is_deleted(each))]
         for condition in sorted(conditions, key=lambda each: each.field.entity != ATTRIBUTE):
-            test, (entity, key) = compile_condition(condition), condition.field
-            if entity == ATTRIBUTE:
-                found = [each for each in found if test(_ATTRIBUTES[key](each))]
+            key = condition.field.key
+            if condition.field.entity == ATTRIBUTE:
+                found = select(found, map(_ATTRIBUTES[key], found), condition)
             else:
                 tags = await self._backend.tags.tags_at([each.id for each in found], revision)
-                found = [each for each in found if test(tags[each.id].get(key))]
+                found = select(found, [tags[each.id].get(key) for each in found], condition)
         keys = [(_ATTRIBUTES[each.field.key], each.descending) for each in orders]
         page, token = paginate(found, keys, max_results, token)
         return await self._with_tags(page, revision), token
@@ -322,12 +314,3 @@ def _validate_location(location: str) -> str:
     if parts.fragment or parts.params or parts.scheme == "runs" or ".." in unquote(parts.query):
         raise invalid(f"Invalid artifact location {location!r}: runs:/ URIs, fragments and params are not allowed.")
     return location
-
-
-def _with_numeric_id(condition: Condition) -> Condition:
-    """Convert the quoted ids of a condition on ``experiment_id`` to numbers."""
-    if condition.field != _ID:
-        return condition
-    if condition.operator in LISTS:
-        return condition._replace(value=frozenset(int(normalize_id(each)) for each in condition.value))
-    return condition._replace(value=int(normalize_id(condition.value)))

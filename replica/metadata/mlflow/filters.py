@@ -1,4 +1,4 @@
-"""Parser and evaluator of MLflow's search syntax, for runs, experiments and models.
+"""Parser of MLflow's search syntax, for runs, experiments, models and traces.
 
     metrics.acc > 0.9 AND params.`opt.name` = 'adam' AND attributes.run_id IN ('a', 'b')
 
@@ -7,13 +7,12 @@ A filter is a conjunction of conditions. A `Grammar` lists the fields of one kin
 
 from __future__ import annotations
 
-import operator
 import re
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple
 
 from replica.metadata.mlflow.errors import MlflowError, invalid
-from replica.metadata.query.like import compile_like
+from replica.metadata.query.syntax import LISTS, NULLS, NUMERIC, Condition, Field, Order
 
 FILTER_CHARACTERS_MAX: Final = 1 << 20
 CONDITIONS_MAX: Final = 100
@@ -22,11 +21,8 @@ PATTERN_CHARACTERS_MAX: Final = 8000
 
 ATTRIBUTE: Final = "attribute"
 
-NUMERIC: Final = frozenset({"=", "!=", "<", "<=", ">", ">="})
 TEXT: Final = frozenset({"=", "!=", "LIKE", "ILIKE"})
-LISTS: Final = frozenset({"IN", "NOT IN"})
-NULLS: Final = frozenset({"IS NULL", "IS NOT NULL"})
-"""Sets of operators. A field that has ``<`` is compared with numbers, and any other with quoted strings."""
+"""The operators of text. A field that has ``<`` is compared with numbers, and any other with quoted strings."""
 
 _ENTITIES: Final = {
     **dict.fromkeys(("attribute", "attributes", "attr", "run"), ATTRIBUTE),
@@ -34,15 +30,6 @@ _ENTITIES: Final = {
     **dict.fromkeys(("param", "params", "parameter", "parameters"), "param"),
     **dict.fromkeys(("tag", "tags"), "tag"),
     **dict.fromkeys(("dataset", "datasets"), "dataset"),
-}
-
-_COMPARISONS: Final[Mapping[str, Callable[[Any, Any], bool]]] = {
-    "=": operator.eq,
-    "!=": operator.ne,
-    "<": operator.lt,
-    "<=": operator.le,
-    ">": operator.gt,
-    ">=": operator.ge,
 }
 
 _STRING = r"""(?:'(?:''|\\'|[^'])*+'|"(?:""|\\"|[^"])*+")"""
@@ -61,28 +48,6 @@ _CLOSE: Final = re.compile(r"\s*+(\))")
 _AND: Final = re.compile(r"\s*+(AND)\b", re.IGNORECASE)
 _DIRECTION: Final = re.compile(r"\s++(ASC|DESC)\b", re.IGNORECASE | re.ASCII)
 _END: Final = re.compile(r"\s*+()\Z")
-
-
-class Field(NamedTuple):
-    """What a condition tests. ``entity`` is ``attribute``, ``metric``, ``param``, ``tag`` or ``dataset``."""
-
-    entity: str
-    key: str
-
-
-class Condition(NamedTuple):
-    """``field operator value``. The value is a number, a string, a frozenset of either, or None."""
-
-    field: Field
-    operator: str
-    value: Any
-
-
-class Order(NamedTuple):
-    """A sort field and its direction."""
-
-    field: Field
-    descending: bool = False
 
 
 class Grammar(NamedTuple):
@@ -120,25 +85,11 @@ def parse_order_by(clauses: Sequence[str], grammar: Grammar) -> list[Order]:
     for clause in clauses:
         scanner = _Scanner(clause, "order_by clause")
         field = _parse_field(scanner, grammar)
-        if field.entity not in grammar.orders and ".".join(field) not in grammar.orders:
-            raise scanner.error(f"cannot sort by {'.'.join(field)[:80]}; available: {_listed(grammar.orders)}")
+        if field.entity not in grammar.orders and str(field) not in grammar.orders:
+            raise scanner.error(f"cannot sort by {str(field)[:80]}; available: {_listed(grammar.orders)}")
         found.append(Order(field, (scanner.take(_DIRECTION) or "").upper() == "DESC"))
         scanner.expect(_END, "ASC, DESC or the end")
     return found
-
-
-def compile_condition(condition: Condition) -> Callable[[Any], bool]:
-    """Return the test of a field's value. None is a missing value, which satisfies only ``IS NULL``."""
-    _, name, constant = condition
-    if name in NULLS:
-        return lambda value: (value is None) == (name == "IS NULL")
-    if name in LISTS:
-        return lambda value: value is not None and (value in constant) == (name == "IN")
-    if name in {"LIKE", "ILIKE"}:
-        match = compile_like(constant, ignore_case=name == "ILIKE").fullmatch
-        return lambda value: value is not None and match(value) is not None
-    compare = _COMPARISONS[name]
-    return lambda value: value is not None and compare(value, constant)
 
 
 class _Scanner:
@@ -181,7 +132,7 @@ def _parse_field(scanner: _Scanner, grammar: Grammar) -> Field:
 
 def _parse_condition(scanner: _Scanner, grammar: Grammar) -> Condition:
     field = _parse_field(scanner, grammar)
-    label = ".".join(field)
+    label = str(field)
     allowed = grammar.operators.get(label) or grammar.operators.get(field.entity)
     if allowed is None:
         raise scanner.error(f"cannot filter by {label[:80]}; available: {_listed(grammar.operators)}")
@@ -189,7 +140,7 @@ def _parse_condition(scanner: _Scanner, grammar: Grammar) -> Condition:
     if name not in allowed:
         raise scanner.error(f"{label[:80]} has the operators {', '.join(sorted(allowed))}, not {name[:10]}")
     if name in NULLS:
-        return Condition(field, name, None)
+        return Condition(field, name)
     numeric = "<" in allowed
     if numeric and "LIKE" in allowed:  # a field of either type
         numeric = name not in TEXT | {"RLIKE"} or (name in NUMERIC and scanner.take(_BEFORE_QUOTE) is None)
@@ -201,13 +152,13 @@ def _parse_condition(scanner: _Scanner, grammar: Grammar) -> Condition:
             raise scanner.error(f"a pattern has at most {PATTERN_CHARACTERS_MAX} characters")
         return Condition(field, name, value)
     scanner.expect(_OPEN, "a list in parentheses")
-    values = {_parse_value(scanner, numeric=numeric)}
+    values = [_parse_value(scanner, numeric=numeric)]
     while scanner.take(_CLOSE) is None:
         scanner.expect(_COMMA, "a comma or a closing parenthesis")
         if scanner.take(_CLOSE) is not None:
             break
-        values.add(_parse_value(scanner, numeric=numeric))
-    return Condition(field, name, frozenset(values))
+        values.append(_parse_value(scanner, numeric=numeric))
+    return Condition(field, name, tuple(values))
 
 
 def _parse_value(scanner: _Scanner, *, numeric: bool) -> int | float | str:

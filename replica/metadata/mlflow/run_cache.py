@@ -27,9 +27,9 @@ from replica.metadata.mlflow import mapping
 from replica.metadata.mlflow.ended_runs import EndedRuns
 from replica.metadata.mlflow.entities import RunInfo
 from replica.metadata.mlflow.experiments import ExperimentStore
-from replica.metadata.mlflow.filters import Field
 from replica.metadata.model import AuditRecord, Context, Execution
 from replica.metadata.query.range_cache import REVISIONS_PER_READ
+from replica.metadata.query.syntax import Field
 from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.id_scan import list_ids
 from replica.metadata.storage.keys import EdgeCode, leading_id, trailing_id, type_number

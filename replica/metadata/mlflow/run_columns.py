@@ -17,7 +17,7 @@ from replica.metadata.identifiers import mlflow_run_id
 from replica.metadata.metrics.summaries import statistic_index
 from replica.metadata.mlflow import mapping
 from replica.metadata.mlflow.entities import Run
-from replica.metadata.mlflow.filters import ATTRIBUTE, Field
+from replica.metadata.mlflow.filters import ATTRIBUTE
 from replica.metadata.mlflow.mapping import PARENT_TAG, RUN_NAME_TAG, SPELLING
 from replica.metadata.mlflow.points import latest_points
 from replica.metadata.mlflow.run_cache import Row, RunCache
@@ -25,6 +25,7 @@ from replica.metadata.model import LOGGED_MODEL_TYPE, Artifact, Execution
 from replica.metadata.objects.params import decode_param
 from replica.metadata.objects.spellings import format_param
 from replica.metadata.objects.tags import decode_tag
+from replica.metadata.query.syntax import Field
 from replica.metadata.storage.index_keys import entry_owner, entry_value
 from replica.metadata.storage.keys import EdgeCode, trailing_id, type_number
 

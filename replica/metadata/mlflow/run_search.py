@@ -19,20 +19,7 @@ from replica.metadata.identifiers import mlflow_experiment_id
 from replica.metadata.mlflow.entities import DELETED, DatasetSummary, Run, ViewType
 from replica.metadata.mlflow.errors import invalid
 from replica.metadata.mlflow.experiments import ExperimentStore, normalize_id
-from replica.metadata.mlflow.filters import (
-    ATTRIBUTE,
-    LISTS,
-    NULLS,
-    NUMERIC,
-    TEXT,
-    Condition,
-    Field,
-    Grammar,
-    Order,
-    compile_condition,
-    parse_filter,
-    parse_order_by,
-)
+from replica.metadata.mlflow.filters import ATTRIBUTE, TEXT, Grammar, parse_filter, parse_order_by
 from replica.metadata.mlflow.paging import (
     SortKey,
     has_null,
@@ -46,6 +33,8 @@ from replica.metadata.mlflow.run_columns import DATASETS, UNINDEXED, ColumnLoade
 from replica.metadata.mlflow.run_reader import RunReader
 from replica.metadata.mlflow.validation import validate_count
 from replica.metadata.model import Context
+from replica.metadata.query.evaluator import compile_condition, select
+from replica.metadata.query.syntax import LISTS, NULLS, NUMERIC, Condition, Field, Order
 
 _ATTRIBUTES: Final = {
     "run_id": TEXT | LISTS,
@@ -219,15 +208,16 @@ class RunSearch:
 
     async def _matching(self, rows: list[Row], conditions: Sequence[Condition]) -> list[Row]:
         for condition in conditions:
-            field, test = condition.field, compile_condition(condition)
+            field = condition.field
             # NaN satisfies only `!=`, so no other operator has to tell it from a missing value.
             values = await self._columns.values(field, rows, exact=condition.operator == "!=")
             if field.entity == "dataset":
+                test = compile_condition(condition)
                 rows = list(compress(rows, [any(test(used[field.key]) for used in inputs) for inputs in values]))
             elif condition.operator == "=":
                 rows = list(compress(rows, map(eq, values, repeat(condition.value))))
             else:
-                rows = list(compress(rows, map(test, values)))
+                rows = select(rows, values, condition)
         return rows
 
 

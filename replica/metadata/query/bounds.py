@@ -11,8 +11,8 @@ from typing import Final, Generic, TypeAlias, TypeVar
 
 import msgspec
 
-from replica.metadata.query.filters import And, Comparison, Field, Node, Or, conjuncts
 from replica.metadata.query.index_cache import CachedIndex
+from replica.metadata.query.syntax import Condition, Field, Junction, Node, conjuncts
 from replica.metadata.storage.index_keys import rank_of
 
 Index = TypeVar("Index")
@@ -50,13 +50,13 @@ Bounds: TypeAlias = NumberRange[Index] | AllOf[Index] | AnyOf[Index]
 def derive_bounds(node: Node | None, index_of: Callable[[Field], Index | None]) -> Bounds[Index] | None:
     """Return bounds that every match satisfies, or None. ``index_of`` returns a field's numeric index, if any."""
     match node:
-        case And():
+        case Junction("AND"):
             known = [each for part in conjuncts(node) if (each := derive_bounds(part, index_of)) is not None]
             return AllOf(tuple(_merge_ranges(known))) if known else None
-        case Or(left, right):
-            first, second = derive_bounds(left, index_of), derive_bounds(right, index_of)
-            return None if first is None or second is None else AnyOf((first, second))
-        case Comparison(field, relation, constant) if (index := index_of(field)) is not None:
+        case Junction(_, operands):
+            known = [each for part in operands if (each := derive_bounds(part, index_of)) is not None]
+            return AnyOf(tuple(known)) if len(known) == len(operands) else None
+        case Condition(field, relation, constant) if (index := index_of(field)) is not None:
             if relation == "IN":
                 spans = [_comparison_range(field, "=", each) for each in constant]
                 return AnyOf(tuple(NumberRange(index, *each) for each in spans if each is not None))
@@ -84,7 +84,7 @@ def _comparison_range(field: Field, relation: str, constant: object) -> tuple[in
         return None
     encoded = rank_of(constant)
     # Metrics are floats, so if the constant is exactly a float too, a strict comparison can exclude it.
-    exact = field.of == "metrics" and (isinstance(constant, float) or abs(constant) <= EXACT_MAX)
+    exact = field.entity == "metrics" and (isinstance(constant, float) or abs(constant) <= EXACT_MAX)
     match relation:
         case "=":
             return encoded, encoded

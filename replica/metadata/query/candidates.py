@@ -15,9 +15,10 @@ from replica.metadata.objects.params import read_params
 from replica.metadata.objects.reader import ObjectReader
 from replica.metadata.objects.tags import TagStore
 from replica.metadata.objects.types import TypeCatalog
-from replica.metadata.query.filters import Comparison, evaluate
+from replica.metadata.query.evaluator import compile_filter
 from replica.metadata.query.indexes import IndexSelector
 from replica.metadata.query.plan import NO_RELATED_DATA, QueryPlan, RelatedData, field_getter
+from replica.metadata.query.syntax import Condition
 from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.database import Database
 from replica.metadata.storage.index_keys import Index
@@ -141,11 +142,11 @@ class CandidateScanner:
                     async for page in self._db.scan(first, last, revision, page=page_keys, reverse=backwards):
                         yield [decode_object(item) for item in page]
 
-    async def resolve_lookup(self, each: Comparison, plan: QueryPlan) -> tuple[set[int], set[int]]:
+    async def resolve_lookup(self, each: Condition, plan: QueryPlan) -> tuple[set[int], set[int]]:
         """Return the ids of a direct lookup's candidates, or of the contexts whose members they are."""
-        values = each.value if each.relation == "IN" else (each.value,)
+        values = each.constants
         numbers = {value for value in values if isinstance(value, int) and 0 < value < 1 << 63}
-        match each.field.name:
+        match each.field.key:
             case "id":
                 return numbers, set()
             case "name":
@@ -205,8 +206,7 @@ class CandidateScanner:
 
 def _matching(plan: QueryPlan, found: Sequence[AnyObject | None]) -> list[AnyObject]:
     """Return the objects that match; their related data must have been read."""
+    test, related = compile_filter(plan.residual), plan.related
     return [
-        each
-        for each in found
-        if each is not None and evaluate(plan.residual, field_getter(each, plan.related.get(each.id, NO_RELATED_DATA)))
+        each for each in found if each is not None and test(field_getter(each, related.get(each.id, NO_RELATED_DATA)))
     ]

@@ -1,8 +1,8 @@
-"""Parser and evaluator of the filter language of `find`.
+"""Parser and type checker of the filter language of `find`.
 
     properties.acc > 0.9 AND context = 'exp7' AND NOT (name LIKE 'tmp%' OR state IN ('ARCHIVED', 'PURGED'))
 
-``docs/how-to/metadata.md`` specifies the language. Evaluation uses SQL's three-valued logic, with None for unknown.
+``docs/how-to/metadata.md`` specifies the language.
 
 The grammar has ten rules and is parsed by recursive descent. A parser library would be this package's only dependency
 beyond the client's, and error messages need the position of every token.
@@ -10,16 +10,15 @@ beyond the client's, and error messages need the position of every token.
 
 from __future__ import annotations
 
-import operator
 import re
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any, Final, NoReturn, TypeAlias
+from typing import Final, NoReturn
 
 import msgspec
 
 from replica.metadata.errors import FilterError
 from replica.metadata.model import Scalar
-from replica.metadata.query.like import compile_like
+from replica.metadata.query.syntax import Condition, Field, Node, Not, conditions_in, join
 
 LENGTH_MAX: Final = 10_000
 """Maximum length of a filter in characters."""
@@ -56,76 +55,6 @@ NAMESPACES: Final = ("properties", "custom", "metrics", "tags", "params")
 
 STATISTICS: Final = ("last", "step", "best", "best_step", "min", "min_step", "max", "max_step")
 """The statistics of a metric; the default is ``last``."""
-
-MULTI_VALUED: Final = frozenset({"context", "context_id"})
-
-
-class Field(msgspec.Struct, frozen=True):
-    """The field that a predicate tests. ``of`` is one of `NAMESPACES`, or empty for an attribute."""
-
-    of: str
-    name: str
-    position: int = 0
-    part: str = ""
-    """The statistic, for a metric."""
-
-    @property
-    def multiple(self) -> bool:
-        """True if the field has any number of values."""
-        return not self.of and self.name in MULTI_VALUED
-
-    def __str__(self) -> str:
-        return ".".join(each for each in (self.of, self.name, self.part) if each)
-
-
-class Comparison(msgspec.Struct, frozen=True):
-    """``field relation value``; relations are the operators, ``IN`` (a tuple) and ``LIKE``."""
-
-    field: Field
-    relation: str
-    value: Any
-    position: int
-
-
-class IsNull(msgspec.Struct, frozen=True):
-    """``field IS NULL``."""
-
-    field: Field
-    position: int
-
-
-class Not(msgspec.Struct, frozen=True):
-    """``NOT of``; unknown if ``of`` is unknown."""
-
-    of: Node
-
-
-class And(msgspec.Struct, frozen=True):
-    """``left AND right``."""
-
-    left: Node
-    right: Node
-
-
-class Or(msgspec.Struct, frozen=True):
-    """``left OR right``."""
-
-    left: Node
-    right: Node
-
-
-Node: TypeAlias = Comparison | IsNull | Not | And | Or
-Values: TypeAlias = Callable[[Field], Any]
-"""Returns a field's value for one object: a list if it is multi-valued, None for NULL."""
-
-_OPERATORS: Final[Mapping[str, Callable[[Any, Any], bool]]] = {
-    "=": operator.eq,
-    "!=": operator.ne,
-    "<": operator.lt,
-    "<=": operator.le,
-    ">": operator.gt,
-    ">=": operator.ge,
-}
 
 _TOKEN: Final = re.compile(
     r"""(?P<space>\s+)
@@ -167,7 +96,7 @@ class _Parser:
         self._depth = 0
 
     def parse(self) -> Node:
-        found = self._or()
+        found = self._junction()
         if self._current.kind != "end":
             self._fail("AND, OR or the end of the filter was expected")
         return found
@@ -188,17 +117,11 @@ class _Parser:
         found = "the filter ends" if token.kind == "end" else f"found {token.text!r}"
         raise FilterError(f"{expected}, but {found}", self._source, token.position)
 
-    def _or(self) -> Node:
-        found = self._and()
-        while self._take("OR"):
-            found = Or(found, self._and())
-        return found
-
-    def _and(self) -> Node:
-        found = self._not()
-        while self._take("AND"):
-            found = And(found, self._not())
-        return found
+    def _junction(self, operator: str = "OR") -> Node:
+        operands: list[Node] = []
+        while not operands or self._take(operator):
+            operands.append(self._junction("AND") if operator == "OR" else self._not())
+        return join(operator, operands)
 
     def _not(self) -> Node:
         self._depth += 1
@@ -208,7 +131,7 @@ class _Parser:
             if self._take("NOT"):
                 return Not(self._not())
             if self._take("(", kind="mark"):
-                found = self._or()
+                found = self._junction()
                 if not self._take(")", kind="mark"):
                     self._fail("a closing parenthesis was expected")
                 return found
@@ -222,25 +145,21 @@ class _Parser:
         if token.kind == "relation":
             self._at += 1
             relation = {"<>": "!=", "==": "="}.get(token.text, token.text)
-            return Comparison(field, relation, self._constant(), token.position)
+            return Condition(field, relation, self._constant(), token.position)
         if self._take("IS"):
-            negated = self._take("NOT")
+            operator = "IS NOT NULL" if self._take("NOT") else "IS NULL"
             if not self._take("NULL"):
                 self._fail("NULL was expected")
-            null = IsNull(field, token.position)
-            return Not(null) if negated else null
-        negated = self._take("NOT")
+            return Condition(field, operator, None, token.position)
+        negation = "NOT " if self._take("NOT") else ""
         if self._take("IN"):
-            found: Node = Comparison(field, "IN", self._constants(), token.position)
-        elif self._take("LIKE"):
-            at = self._current
-            pattern = self._constant()
-            if not isinstance(pattern, str):
-                raise FilterError("LIKE takes text in single quotes", self._source, at.position)
-            found = Comparison(field, "LIKE", pattern, token.position)
-        else:
+            return Condition(field, negation + "IN", self._constants(), token.position)
+        if not self._take("LIKE"):
             self._fail("a comparison, IN, LIKE or IS was expected")
-        return Not(found) if negated else found
+        at, pattern = self._current, self._constant()
+        if not isinstance(pattern, str):
+            raise FilterError("LIKE takes text in single quotes", self._source, at.position)
+        return Condition(field, negation + "LIKE", pattern, token.position)
 
     def _name(self, *, keyword: bool = False) -> str:
         token = self._current
@@ -260,21 +179,19 @@ class _Parser:
             if name != "metrics":
                 while self._take(".", kind="mark"):
                     inner += "." + self._name(keyword=True)
-                return Field(name, inner, position)
+                return Field(name, inner, "", position)
             if not self._take(".", kind="mark"):
-                return Field(name, inner, position, "last")
+                return Field(name, inner, "last", position)
             if self._current.text not in STATISTICS:
                 self._fail(f"a metric has {', '.join(STATISTICS)}; one of these was expected")
             self._at += 1
-            return Field(name, inner, position, self._tokens[self._at - 1].text)
-        if name in TIMES:
-            return Field("", name, position)
-        if name not in ATTRIBUTES:
+            return Field(name, inner, self._tokens[self._at - 1].text, position)
+        if name not in ATTRIBUTES and name not in TIMES:
             known = ", ".join(ATTRIBUTES)
             spaces = ", ".join(f"{each}.NAME" for each in NAMESPACES)
             hint = f"no field is called {name!r}; available: {spaces}, {', '.join(TIMES)}, {known}"
             raise FilterError(hint, self._source, position)
-        return Field("", name, position)
+        return Field("", name, "", position)
 
     def _constants(self) -> tuple[Scalar, ...]:
         if not self._take("(", kind="mark"):
@@ -327,23 +244,16 @@ def _tokens(source: str) -> Iterator[_Token]:
     yield _Token("end", "", position)
 
 
-# ----------------------------------------------------------------------------------------- type checking and evaluation
-
-
 def check_types(node: Node | None, source: str, types: Callable[[Field], str | None]) -> None:
     """Raise `FilterError` if a constant does not match its field's type. ``types`` returns None for any type."""
-    for each in predicates(node):
+    for each in conditions_in(node):
         kind = types(each.field)
-        if not isinstance(each, Comparison) or kind is None:
+        if kind is None or kind == "json":  # a list may hold anything
             continue
-        values = each.value if each.relation == "IN" else (each.value,)
-        for value in values:
-            if kind == "json":
-                continue  # a list may hold anything
-            if not _fits(kind, value) or (each.relation == "LIKE" and kind != "str"):
-                raise FilterError(
-                    f"{each.field} is {kind}, which does not match this comparison", source, each.position
-                )
+        if not all(_fits(kind, value) for value in each.constants) or (
+            each.operator.endswith("LIKE") and kind != "str"
+        ):
+            raise FilterError(f"{each.field} is {kind}, which does not match this comparison", source, each.position)
 
 
 def _fits(kind: str, value: Scalar) -> bool:
@@ -352,94 +262,3 @@ def _fits(kind: str, value: Scalar) -> bool:
     if kind == "str":
         return isinstance(value, str)
     return isinstance(value, int | float) and not isinstance(value, bool)
-
-
-def map_predicates(node: Node | None, change: Callable[[Comparison | IsNull], Comparison | IsNull]) -> Node | None:
-    """Return the filter with ``change`` applied to each predicate."""
-    match node:
-        case None:
-            return None
-        case Not(inner):
-            return Not(map_predicates(inner, change) or inner)
-        case And(left, right):
-            return And(map_predicates(left, change) or left, map_predicates(right, change) or right)
-        case Or(left, right):
-            return Or(map_predicates(left, change) or left, map_predicates(right, change) or right)
-        case _:
-            return change(node)
-
-
-def predicates(node: Node | None) -> Iterator[Comparison | IsNull]:
-    """Yield all predicates of a filter."""
-    match node:
-        case None:
-            return
-        case Not(inner):
-            yield from predicates(inner)
-        case And(left, right) | Or(left, right):
-            yield from predicates(left)
-            yield from predicates(right)
-        case _:
-            yield node
-
-
-def conjuncts(node: Node | None) -> Iterator[Node]:
-    """Yield the top-level AND-ed parts of a filter, each of which an index can use to narrow a query."""
-    if isinstance(node, And):
-        yield from conjuncts(node.left)
-        yield from conjuncts(node.right)
-    elif node is not None:
-        yield node
-
-
-def required_comparisons(node: Node | None) -> list[Comparison]:
-    """Return the conjuncts that are plain comparisons."""
-    return [each for each in conjuncts(node) if isinstance(each, Comparison)]
-
-
-def evaluate(node: Node | None, values: Values) -> bool | None:
-    """Evaluate a filter for one object. Returns None for unknown."""
-    match node:
-        case None:
-            return True
-        case And(left, right):
-            first = evaluate(left, values)
-            if first is False:
-                return False
-            second = evaluate(right, values)
-            return False if second is False else None if None in (first, second) else True
-        case Or(left, right):
-            first = evaluate(left, values)
-            if first is True:
-                return True
-            second = evaluate(right, values)
-            return True if second is True else None if None in (first, second) else False
-        case Not(inner):
-            inside = evaluate(inner, values)
-            return None if inside is None else not inside
-        case IsNull(field):
-            value = values(field)
-            return not value if field.multiple else value is None
-        case Comparison(field, relation, constant):
-            value = values(field)
-            if not field.multiple and not isinstance(value, list):
-                return compare(value, relation, constant)
-            if relation == "!=":
-                return not any(compare(each, "=", constant) for each in value)
-            return any(compare(each, relation, constant) for each in value)
-
-
-def compare(value: Any, relation: str, constant: Any) -> bool | None:
-    """Compare one value with a constant. Returns None if it is NULL or of another type."""
-    if value is None:
-        return None
-    if relation == "IN":
-        results = [compare(value, "=", each) for each in constant]
-        return True if True in results else None if None in results else False
-    if relation == "LIKE":
-        return bool(compile_like(constant).fullmatch(value)) if isinstance(value, str) else None
-    if isinstance(value, bool) != isinstance(constant, bool) or isinstance(value, str) != isinstance(constant, str):
-        return None
-    if not isinstance(value, bool | int | float | str):
-        return None
-    return _OPERATORS[relation](value, constant)

@@ -18,14 +18,7 @@ from replica.metadata.objects.params import preview_params
 from replica.metadata.objects.tags import TagStore
 from replica.metadata.objects.types import TypeCatalog
 from replica.metadata.query.candidates import CANDIDATE_BATCH, CandidateScanner
-from replica.metadata.query.filters import (
-    ATTRIBUTES,
-    Field,
-    check_types,
-    parse,
-    predicates,
-    required_comparisons,
-)
+from replica.metadata.query.filters import ATTRIBUTES, check_types, parse
 from replica.metadata.query.pages import PageScanner
 from replica.metadata.query.plan import (
     NO_RELATED_DATA,
@@ -37,9 +30,9 @@ from replica.metadata.query.plan import (
     is_direct_lookup,
     normalize_filter,
     parse_orders,
-    remove_conjunct,
 )
 from replica.metadata.query.suggestions import check_order
+from replica.metadata.query.syntax import Field, conjuncts, join, required_conditions
 from replica.metadata.results import Page
 from replica.metadata.storage.database import Database
 
@@ -191,21 +184,21 @@ class Finder:
         node = normalize_filter(parse(source), source, types)
 
         def type_of_field(field: Field) -> str | None:
-            if field.of in {"custom", "params"}:
+            if field.entity in {"custom", "params"}:
                 return None
-            if field.of in {"metrics", "tags"}:
-                return "float" if field.of == "metrics" else "str"
-            if not field.of:
-                return ATTRIBUTES[field.name]
-            kinds = {each.properties[field.name] for each in types if field.name in each.properties}
-            outer = field.name.partition(".")[0]
+            if field.entity in {"metrics", "tags"}:
+                return "float" if field.entity == "metrics" else "str"
+            if not field.entity:
+                return ATTRIBUTES[field.key]
+            kinds = {each.properties[field.key] for each in types if field.key in each.properties}
+            outer = field.key.partition(".")[0]
             if not kinds and any(each.properties.get(outer) == "json" for each in types):
                 return None
             if not kinds and types and all(each.name in VERSION_TYPES for each in types):
                 return None
             if not kinds:
                 known = ", ".join(sorted({name for each in types for name in each.properties}))
-                text = f"no property {field.name!r} at position {field.position} (available: {known or 'none'})"
+                text = f"no property {field.key!r} at position {field.position} (available: {known or 'none'})"
                 raise UnknownProperty(text)
             return kinds.pop() if len(kinds) == 1 else None
 
@@ -213,11 +206,12 @@ class Finder:
         orders = parse_orders(order_by, types)
         for order, _ in orders:
             type_of_field(order)
-        lookup = next((each for each in required_comparisons(node) if is_direct_lookup(each)), None)
+        lookup = next((each for each in required_conditions(node) if is_direct_lookup(each)), None)
         # Members are listed from the context, so their membership needs no recheck.
-        residual = remove_conjunct(node, lookup) if lookup is not None and lookup.field.multiple else node
+        unchecked = [each for each in conjuncts(node) if each is not lookup or not lookup.field.multiple]
+        residual = join("AND", unchecked) if unchecked else None
         plan = QueryPlan(sorted(types, key=lambda each: each.number), node, revision, orders, lookup, residual)
-        if plan.names("metrics") or any(each.field.of == "metrics" for each in predicates(node)):
+        if plan.names("metrics"):
             plan.revision = await self._summaries.with_summaries(plan.revision, at)
             plan.unmerged = await self._summaries.tails.owners(plan.revision)
         return plan

@@ -12,17 +12,17 @@ from replica.kv.operations import prefix_end
 from replica.metadata.metrics.summaries import INDEXED_STATISTICS, statistic_index
 from replica.metadata.model import TypeDef
 from replica.metadata.query.bounds import derive_bounds, estimate_selectivity, ids_within, indexes_in
-from replica.metadata.query.filters import Field, Node, required_comparisons
 from replica.metadata.query.index_cache import CachedIndex, IndexCache
 from replica.metadata.query.plan import QueryPlan, index_covers, index_range
 from replica.metadata.query.range_cache import Pairs
+from replica.metadata.query.syntax import Field, Node, required_conditions
 from replica.metadata.storage.database import Database
 from replica.metadata.storage.index_keys import Index, parse_numbers
 
 SELECTIVITY_MAX: Final = 0.5
 """A filter that matches a larger fraction is evaluated on the objects, since few reads are wasted."""
 
-NUMERIC: Final = frozenset({"int", "float"})
+NUMERIC_TYPES: Final = frozenset({"int", "float"})
 
 
 class IndexSelector:
@@ -35,25 +35,25 @@ class IndexSelector:
 
     def index_of(self, typedef: TypeDef, field: Field) -> Index | None:
         """Return the index of a field, or None."""
-        if field.of == "tags":
-            return Index(self._keys.value_index(typedef.number, f"tag:{field.name}"), 32)
-        if field.of == "metrics":
+        if field.entity == "tags":
+            return Index(self._keys.value_index(typedef.number, f"tag:{field.key}"), 32)
+        if field.entity == "metrics":
             if field.part not in INDEXED_STATISTICS:
                 return None
-            return Index(self._keys.value_index(typedef.number, statistic_index(field.part, field.name)), 32)
-        if field.name not in typedef.index or not index_covers(typedef, field):
+            return Index(self._keys.value_index(typedef.number, statistic_index(field.part, field.key)), 32)
+        if field.key not in typedef.index or not index_covers(typedef, field):
             return None
-        return Index(self._keys.index(typedef.number, field.name), 16)
+        return Index(self._keys.index(typedef.number, field.key), 16)
 
     def best_range(self, typedef: TypeDef, node: Node | None) -> tuple[Index, bytes, bytes] | None:
         """Return the most selective index with a key range that holds all matches, or None if no index helps."""
         found: dict[Index, tuple[int, bytes, bytes]] = {}
-        for each in required_comparisons(node):
+        for each in required_conditions(node):
             index = self.index_of(typedef, each.field)
             ends = None if index is None else index_range(index, each)
             if index is None or ends is None:
                 continue
-            rank = {"=": 0, "LIKE": 1}.get(each.relation, 3)
+            rank = {"=": 0, "LIKE": 1}.get(each.operator, 3)
             if index in found:
                 # Two comparisons of one field bound it on both sides.
                 before, first, last = found[index]
@@ -89,7 +89,9 @@ class IndexSelector:
 
     def numeric_index(self, typedef: TypeDef, field: Field) -> Index | None:
         """Return the index of a numeric field, or None."""
-        numeric = field.of == "metrics" or (field.of == "properties" and typedef.properties.get(field.name) in NUMERIC)
+        numeric = field.entity == "metrics" or (
+            field.entity == "properties" and typedef.properties.get(field.key) in NUMERIC_TYPES
+        )
         return self.index_of(typedef, field) if numeric else None
 
     async def cached_index(self, index: Index, revision: int) -> CachedIndex | None:

@@ -90,8 +90,8 @@ class PageScanner:
                 related |= part.related
             plan.related = related
             return heapq.nsmallest(limit + 1, best, key=plan.sort_key)
-        by_revision = plan.order.name in REVISION_FIELDS and not plan.order.of and plan.lookup is None
-        types = plan.types if by_revision and plan.order.name == "created" else []
+        by_revision = plan.order.key in REVISION_FIELDS and not plan.order.entity and plan.lookup is None
+        types = plan.types if by_revision and plan.order.key == "created" else []
         creations = asyncio.gather(*(self._creation_order(each.number, plan.revision) for each in types))
         _, plan.possible = await asyncio.gather(creations, self._indexes.possible_ids(plan))
         few = plan.possible is not None and len(plan.possible) <= _batch_size(limit)
@@ -183,7 +183,7 @@ class PageScanner:
     async def _first_by_revision(self, plan: QueryPlan, begin: int | None, most: int) -> Pairs:
         """Return the revisions and ids of the first objects from ``begin`` on; revisions are negated if descending."""
         sign, possible = -1 if plan.descending else 1, plan.possible
-        created = plan.order.name == "created"
+        created = plan.order.key == "created"
         first: Pairs = []
         for typedef in plan.types:
             if created and (known := await self._creation_order(typedef.number, plan.revision)) is not None:
@@ -267,7 +267,7 @@ class PageScanner:
         if after is not None:
             if after[0] == NULL_RANK:
                 return None
-            here = index.value_key(plan.value_at(after, typedef.properties.get(field.name) == "bool"))
+            here = index.value_key(plan.value_at(after, typedef.properties.get(field.key) == "bool"))
             if has_ambiguous_order(here):
                 return None
             first, last = (first, min(last, prefix_end(here))) if plan.descending else (max(first, here), last)

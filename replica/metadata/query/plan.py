@@ -6,7 +6,7 @@ import base64
 import binascii
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 
@@ -14,21 +14,9 @@ from replica.metadata.arguments import as_text, as_tuple
 from replica.metadata.errors import FilterError, InvalidValue
 from replica.metadata.model import AnyObject, Context, MetricSummary, TypeDef
 from replica.metadata.properties import INDEXABLE_ATTRIBUTES, is_nan
-from replica.metadata.query.filters import (
-    ATTRIBUTES,
-    NAMESPACES,
-    STATISTICS,
-    TIMES,
-    And,
-    Comparison,
-    Field,
-    IsNull,
-    Node,
-    map_predicates,
-    predicates,
-    unquote,
-)
+from replica.metadata.query.filters import ATTRIBUTES, NAMESPACES, STATISTICS, TIMES, unquote
 from replica.metadata.query.like import literal_prefix
+from replica.metadata.query.syntax import NUMERIC, Condition, Field, Node, Order, conditions_in, map_conditions
 from replica.metadata.storage.index_keys import Index
 from replica.metadata.storage.keys import type_number
 
@@ -60,9 +48,6 @@ class RelatedData(msgspec.Struct, frozen=True):
 
 NO_RELATED_DATA: Final = RelatedData()
 
-Order: TypeAlias = tuple[Field, bool]
-"""A sort field, and whether it is descending."""
-
 
 class QueryPlan(msgspec.Struct):
     """A validated query, and the state of its execution."""
@@ -71,7 +56,7 @@ class QueryPlan(msgspec.Struct):
     node: Node | None
     revision: int
     orders: tuple[Order, ...]
-    lookup: Comparison | None
+    lookup: Condition | None
     """A comparison that identifies the candidates directly, by id, name or context."""
     residual: Node | None
     """The filter to evaluate on each candidate."""
@@ -87,21 +72,21 @@ class QueryPlan(msgspec.Struct):
     @property
     def order(self) -> Field:
         """The primary sort field."""
-        return self.orders[0][0]
+        return self.orders[0].field
 
     @property
     def descending(self) -> bool:
-        return self.orders[0][1]
+        return self.orders[0].descending
 
     @property
     def by_id(self) -> bool:
         """True if the results are sorted by id."""
-        return self.order.name == "id" and not self.order.of
+        return self.order.key == "id" and not self.order.entity
 
     @property
     def needs_contexts(self) -> bool:
         """True if the residual filter tests contexts."""
-        return any(each.field.multiple for each in predicates(self.residual))
+        return any(each.field.multiple for each in conditions_in(self.residual))
 
     def unindexed(self, typedef: TypeDef) -> set[int]:
         """Return the objects of a type that are candidates whatever an index says."""
@@ -109,8 +94,8 @@ class QueryPlan(msgspec.Struct):
 
     def names(self, namespace: str) -> list[str]:
         """Return the names in one namespace that the filter and order use."""
-        fields = [*(each.field for each in predicates(self.residual)), *(field for field, _ in self.orders)]
-        return list(dict.fromkeys(field.name for field in fields if field.of == namespace))
+        fields = [*(each.field for each in conditions_in(self.residual)), *(field for field, _ in self.orders)]
+        return list(dict.fromkeys(field.key for field in fields if field.entity == namespace))
 
     def value(self, obj: AnyObject, field: Field) -> Any:
         """Return the value of an object's field."""
@@ -125,7 +110,7 @@ class QueryPlan(msgspec.Struct):
         """Return an object's sort key. It ends with the id, so it is unique."""
         key: list[Any] = []
         for field, descending in self.orders:
-            if field.name == "id" and not field.of:
+            if field.key == "id" and not field.entity:
                 key.append(-obj.id if descending else obj.id)
                 break  # ids are unique
             key += _rank(self.value(obj, field), descending)
@@ -150,31 +135,21 @@ def _rank(value: Any, descending: bool) -> tuple[int, Any]:
     return 0, -value if descending else value
 
 
-def is_direct_lookup(each: Comparison) -> bool:
+def is_direct_lookup(each: Condition) -> bool:
     """Return True if a comparison identifies its matches by id, name or context."""
     named = {"id", "name", "external_id", "context", "context_id"}
-    return not each.field.of and each.field.name in named and each.relation in {"=", "IN"}
-
-
-def remove_conjunct(node: Node | None, known: Comparison) -> Node | None:
-    """Return the filter without one of its conjuncts."""
-    if node is known:
-        return None
-    if not isinstance(node, And):
-        return node
-    left, right = remove_conjunct(node.left, known), remove_conjunct(node.right, known)
-    return And(left, right) if left is not None and right is not None else left if right is None else right
+    return not each.field.entity and each.field.key in named and each.operator in {"=", "IN"}
 
 
 def index_covers(typedef: TypeDef, field: Field) -> bool:
     """Return True if an index of this name covers the field. A property shadows an attribute of the same name."""
-    if field.of == "properties":
-        return field.name in typedef.properties
+    if field.entity == "properties":
+        return field.key in typedef.properties
     return (
-        not field.of
+        not field.entity
         and typedef.kind == "artifact"
-        and field.name in INDEXABLE_ATTRIBUTES
-        and field.name not in typedef.properties
+        and field.key in INDEXABLE_ATTRIBUTES
+        and field.key not in typedef.properties
     )
 
 
@@ -187,25 +162,25 @@ def field_getter(obj: AnyObject, related: RelatedData) -> Callable[[Field], Any]
     """Return a function that gives the values of an object's fields."""
 
     def value(field: Field) -> Any:
-        match field.of:
+        match field.entity:
             case "properties":
-                return get_nested(obj.properties, field.name)
+                return get_nested(obj.properties, field.key)
             case "custom":
-                return get_nested(obj.custom, field.name)
+                return get_nested(obj.custom, field.key)
             case "params":
-                return related.params.get(field.name)
+                return related.params.get(field.key)
             case "tags":
-                return related.tags.get(field.name)
+                return related.tags.get(field.key)
             case "metrics":
-                summary = related.metrics.get(field.name)
+                summary = related.metrics.get(field.key)
                 if summary is None or (field.part.startswith(("min", "max")) and summary.min is None):
                     return None
                 return getattr(summary, field.part)
-        if field.name == "context":
+        if field.key == "context":
             return [each.name for each in related.contexts]
-        if field.name == "context_id":
+        if field.key == "context_id":
             return [each.id for each in related.contexts]
-        found = getattr(obj, field.name, None)
+        found = getattr(obj, field.key, None)
         # An empty attribute counts as NULL.
         return None if found == "" else found
 
@@ -228,35 +203,31 @@ def get_nested(values: Mapping[str, Any], name: str) -> Any:
 def normalize_filter(node: Node | None, source: str, types: Sequence[TypeDef]) -> Node | None:
     """Replace ``best`` with ``min`` or ``max``, and dates with milliseconds."""
 
-    def change(each: Comparison | IsNull) -> Comparison | IsNull:
+    def change(each: Condition) -> Node:
         field = each.field
-        if field.of == "metrics":
-            return msgspec.structs.replace(each, field=resolve_best(field, types, source))
-        if field.of or field.name not in TIMES:
+        if field.entity == "metrics":
+            return each._replace(field=resolve_best(field, types, source))
+        if field.entity or field.key not in TIMES:
             return each
-        stored = Field("", TIMES[field.name], field.position)
-        if isinstance(each, IsNull):
-            return IsNull(stored, each.position)
-        values = each.value if each.relation == "IN" else (each.value,)
-        moments = tuple(_milliseconds(value, source, each.position) for value in values)
-        return Comparison(stored, each.relation, moments if each.relation == "IN" else moments[0], each.position)
+        stored = each._replace(field=field._replace(key=TIMES[field.key]))
+        return stored.map_constants(lambda value: _milliseconds(value, source, each.position))
 
-    return map_predicates(node, change)
+    return None if node is None else map_conditions(node, change)
 
 
 def resolve_best(field: Field, types: Sequence[TypeDef], source: str) -> Field:
     """Replace ``best`` by the metric's declared direction. Raises `FilterError` if there is no single one."""
     if not field.part.startswith("best"):
         return field
-    known = {typedef.metrics[field.name] for typedef in types if field.name in typedef.metrics}
+    known = {typedef.metrics[field.key] for typedef in types if field.key in typedef.metrics}
     if len(known) != 1:
         raise FilterError(
-            f"the best direction of {field.name!r} is not declared: use metrics.NAME.min or .max, "
+            f"the best direction of {field.key!r} is not declared: use metrics.NAME.min or .max, "
             "or declare it with define_type(…, metrics={NAME: 'max'})",
             source,
             field.position,
         )
-    return msgspec.structs.replace(field, part=known.pop() + field.part.removeprefix("best"))
+    return field._replace(part=known.pop() + field.part.removeprefix("best"))
 
 
 def _milliseconds(value: Any, source: str, position: int) -> int:
@@ -282,12 +253,12 @@ def parse_orders(order_by: str | Sequence[str], types: Sequence[TypeDef]) -> tup
             # The best value comes first, in either direction.
             best = resolve_best(field, types, each)
             field, descending = best, (best.part == "max") != descending
-        found.append((resolve_best(field, types, each), descending))
+        found.append(Order(resolve_best(field, types, each), descending))
     return tuple(found)
 
 
-def parse_order(order_by: str) -> tuple[Field, bool]:
-    """Parse one sort field, and whether it is descending. Raises `FilterError`."""
+def parse_order(order_by: str) -> Order:
+    """Parse one sort field. Raises `FilterError`."""
     order = as_text("an order", order_by)
     descending = order.startswith("-")
     name = order[1:] if descending else order
@@ -296,9 +267,9 @@ def parse_order(order_by: str) -> tuple[Field, bool]:
         metric, dot, part = rest.rpartition(".")
         named = bool(dot) and part in STATISTICS
         metric, part = (metric, part) if named else (rest, "last")
-        return Field(namespace, unquote(metric), int(descending), part), descending
+        return Order(Field(namespace, unquote(metric), part, int(descending)), descending)
     if dot and namespace in NAMESPACES and rest:
-        return Field(namespace, unquote(rest), int(descending)), descending
+        return Order(Field(namespace, unquote(rest), "", int(descending)), descending)
     name = unquote(name)
     name = TIMES.get(name, name)
     if name not in ATTRIBUTES or Field("", name).multiple:
@@ -308,14 +279,14 @@ def parse_order(order_by: str) -> tuple[Field, bool]:
             order,
             int(descending),
         )
-    return Field("", name), descending
+    return Order(Field("", name), descending)
 
 
-def index_range(index: Index, each: Comparison) -> tuple[bytes, bytes] | None:
+def index_range(index: Index, each: Condition) -> tuple[bytes, bytes] | None:
     """Return a key range that holds all matches of a comparison. It may be too wide, never too narrow."""
-    if each.relation == "LIKE":
+    if each.operator == "LIKE":
         return index.prefix_range(literal_prefix(each.value))
-    return None if each.relation in {"IN", "!="} else index.comparison_range(each.relation, each.value)
+    return index.comparison_range(each.operator, each.value) if each.operator in NUMERIC - {"!="} else None
 
 
 def encode_token(token: PageToken) -> str:

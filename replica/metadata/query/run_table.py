@@ -18,7 +18,7 @@ from replica.metadata.model import DELETED_PROPERTY, EXPERIMENT, Execution, Type
 from replica.metadata.objects.params import decode_param
 from replica.metadata.objects.tags import decode_tags
 from replica.metadata.query.candidates import CandidateScanner
-from replica.metadata.query.filters import evaluate
+from replica.metadata.query.evaluator import compile_filter
 from replica.metadata.query.finder import Finder
 from replica.metadata.query.plan import QueryPlan, RelatedData, field_getter
 from replica.metadata.rendering.run_frame import RunRow, require_pandas, to_run_frame
@@ -132,11 +132,11 @@ class RunTableReader:
         await self._fill(rows, tested, plan.revision)
         if plan.node is not None:
             ids = [row.run.id for row in rows] if plan.needs_contexts else []
-            contexts = await self._candidates.read_contexts(ids, plan.revision)
+            contexts, test = await self._candidates.read_contexts(ids, plan.revision), compile_filter(plan.node)
 
             def matches(row: RunRow) -> bool | None:
                 related = RelatedData(contexts.get(row.run.id, ()), row.metrics, row.tags, params=row.params)
-                return evaluate(plan.node, field_getter(row.run, related))
+                return test(field_getter(row.run, related))
 
             rows = list(filter(matches, rows))
         await self._fill(rows, [namespace for namespace in _NAMESPACES if namespace not in tested], plan.revision)

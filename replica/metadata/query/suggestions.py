@@ -32,19 +32,21 @@ async def check_order(
     The store is read only when none of the objects found has a value, so a correct order costs nothing.
     """
     for (field, _), source in zip(plan.orders, [order] if isinstance(order, str) else order, strict=True):
-        if field.of not in NOUNS or not found or any(plan.value(each, field) is not None for each in found):
+        if field.entity not in NOUNS or not found or any(plan.value(each, field) is not None for each in found):
             continue
-        if field.of == "metrics" and any(field.name in typedef.metrics for typedef in plan.types):
+        if field.entity == "metrics" and any(field.key in typedef.metrics for typedef in plan.types):
             continue  # declared, and not logged yet
         known: set[str] = set()
-        async for name in _names(db, tails, plan, field.of):
-            if name == field.name:
+        async for name in _names(db, tails, plan, field.entity):
+            if name == field.key:
                 break
             if len(known) < NAMES_MAX:
                 known.add(name)
         else:
             raise FilterError(
-                f"no {NOUNS[field.of]} is called {field.name!r} ({_suggest(field.name, known)})", source, field.position
+                f"no {NOUNS[field.entity]} is called {field.key!r} ({_suggest(field.key, known)})",
+                source,
+                field.position,
             )
 
 

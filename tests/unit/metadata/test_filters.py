@@ -5,7 +5,8 @@ from typing import Any
 import pytest
 
 from replica.metadata import FilterError
-from replica.metadata.query.filters import evaluate, parse
+from replica.metadata.query.evaluator import compile_filter
+from replica.metadata.query.filters import parse
 
 FACTS = {
     "name": "resnet_50",
@@ -24,7 +25,7 @@ def truth(source: str) -> bool | None:
         found = FACTS.get(str(field))
         return [] if found is None and field.multiple else found
 
-    return evaluate(parse(source), value)
+    return compile_filter(parse(source))(value)
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,6 @@ from contextlib import closing
 
 import pytest
 
-from replica.metadata.query.filters import compare
 from replica.metadata.query.like import compile_like, literal_prefix
 
 
@@ -28,10 +27,10 @@ def test_patterns_match_as_in_sqlite(ignore_case):
 
 
 def test_a_final_backslash_is_literal():
-    assert compare("a\\", "LIKE", "%\\")
+    assert compile_like("%\\").fullmatch("a\\")
 
 
 @pytest.mark.parametrize("segment", ["%_", "%a", "%"])
 def test_many_wildcards_do_not_backtrack(segment):
     """A backtracking matcher would need more than 10**80 steps."""
-    assert compare("a" * 1000, "LIKE", segment * 50 + "final") is False
+    assert compile_like(segment * 50 + "final").fullmatch("a" * 1000) is None

@@ -13,7 +13,7 @@ from replica.metadata.identifiers import mlflow_experiment_id
 from replica.metadata.mlflow.entities import Metric
 from replica.metadata.mlflow.errors import invalid
 from replica.metadata.mlflow.experiments import ExperimentStore
-from replica.metadata.mlflow.filters import LISTS, NUMERIC, TEXT, Condition, Grammar, compile_condition, parse_filter
+from replica.metadata.mlflow.filters import TEXT, Grammar, parse_filter
 from replica.metadata.mlflow.models.entities import DatasetFilter, LoggedModel, LoggedModelInfo, ModelOrder, ModelStatus
 from replica.metadata.mlflow.models.logged import LoggedModelStore
 from replica.metadata.mlflow.models.mapping import to_logged_info
@@ -21,6 +21,8 @@ from replica.metadata.mlflow.paging import SortKey, paginate, validate_max_resul
 from replica.metadata.model import LOGGED_MODEL_TYPE, Artifact, is_deleted
 from replica.metadata.objects.params import read_params
 from replica.metadata.objects.tags import decode_tag
+from replica.metadata.query.evaluator import select
+from replica.metadata.query.syntax import LISTS, NUMERIC, Condition, Field
 from replica.metadata.storage.keys import EdgeCode, trailing_id, type_range
 
 PAGE_MODELS: Final = 50
@@ -91,8 +93,7 @@ class LoggedModelSearch:
         rows = await self._candidates(experiment_ids, revision)
         for condition in conditions:
             if condition not in on_metrics:
-                test, values = compile_condition(condition), await self._values(rows, condition, revision)
-                rows = [row for row, value in zip(rows, values, strict=True) if test(value)]
+                rows = select(rows, await self._values(rows, condition, revision), condition)
         needed = {each.field.key for each in on_metrics}
         needed |= {each.field_name.partition(".")[2] for each in order_by if "." in each.field_name}
         any_point = bool(datasets and not on_metrics)
@@ -101,8 +102,7 @@ class LoggedModelSearch:
         if any_point:
             rows = [row for row in rows if any(_is_on(each, datasets) for each in row.metrics)]
         for condition in on_metrics:
-            test = compile_condition(condition)
-            rows = [row for row in rows if test(_latest(row.metrics, condition.field.key, datasets))]
+            rows = select(rows, [_latest(row.metrics, condition.field.key, datasets) for row in rows], condition)
         page, following = paginate(rows, keys, max_results, token)
         return await self._models.describe([each.model for each in page], revision), following
 
@@ -122,7 +122,7 @@ class LoggedModelSearch:
         return list(rows.values())
 
     async def _values(self, rows: Sequence[_Row], condition: Condition, revision: int) -> list[Any]:
-        entity, key = condition.field
+        entity, key = condition.field.entity, condition.field.key
         ids = [row.model.id for row in rows]
         if entity == "tag":
             items = await self._db.fetch_all([self._db.keys.tag(each, key) for each in ids], revision)
@@ -138,13 +138,11 @@ def _attribute(info: LoggedModelInfo, name: str) -> Any:
 
 
 def _with_status_numbers(condition: Condition) -> Condition:
-    if condition.field != ("attribute", "status"):
+    if condition.field != Field("attribute", "status"):
         return condition
-    names = condition.value if condition.operator in LISTS else {condition.value}
-    if not names <= _STATUS_NUMBERS.keys():
+    if not set(condition.constants) <= _STATUS_NUMBERS.keys():
         raise invalid(f"Unknown model status in filter; available: {', '.join(_STATUS_NUMBERS)}.")
-    numbers = frozenset(_STATUS_NUMBERS[each] for each in names)
-    return condition._replace(value=numbers if condition.operator in LISTS else min(numbers))
+    return condition.map_constants(_STATUS_NUMBERS.get)
 
 
 def _is_on(metric: Metric, datasets: Sequence[DatasetFilter]) -> bool:

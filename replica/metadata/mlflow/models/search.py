@@ -9,23 +9,15 @@ from typing import Any, Final, NamedTuple, TypeVar
 from replica.metadata.assets.models import ModelHead, is_registered
 from replica.metadata.backend import Backend
 from replica.metadata.mlflow.errors import invalid
-from replica.metadata.mlflow.filters import (
-    LISTS,
-    NUMERIC,
-    TEXT,
-    Condition,
-    Field,
-    Grammar,
-    compile_condition,
-    parse_filter,
-    parse_order_by,
-)
+from replica.metadata.mlflow.filters import TEXT, Grammar, parse_filter, parse_order_by
 from replica.metadata.mlflow.models.entities import ModelVersion, RegisteredModel
 from replica.metadata.mlflow.models.mapping import PROMPT_TAG
 from replica.metadata.mlflow.models.reader import RegistryReader
 from replica.metadata.mlflow.paging import SortKey, paginate, validate_max_results
 from replica.metadata.model import PURGED, Artifact, Asset
 from replica.metadata.objects.tags import decode_tag
+from replica.metadata.query.evaluator import compile_condition, select
+from replica.metadata.query.syntax import LISTS, NUMERIC, Condition, Field
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -97,8 +89,7 @@ class RegistrySearch:
             heads = [head for head in heads if head.tags.get(PROMPT_TAG) != "true"]
         for condition in conditions:
             if condition.field != _NAME:
-                test = compile_condition(condition)
-                heads = [each for each in heads if test(each.tags.get(condition.field.key))]
+                heads = select(heads, [each.tags.get(condition.field.key) for each in heads], condition)
         page, following = paginate(heads, keys, max_results, token)
         return await _read_all(self._reader.describe_model, page, revision), following
 
@@ -118,8 +109,7 @@ class RegistrySearch:
         ]
         rows = [row for row in rows if row.version.state != PURGED]
         for condition in conditions:
-            test, values = compile_condition(condition), await self._values(rows, condition.field, revision)
-            rows = [row for row, value in zip(rows, values, strict=True) if test(value)]
+            rows = select(rows, await self._values(rows, condition.field, revision), condition)
         if hide_prompts:
             flags = await self._values(rows, _PROMPT, revision)
             rows = [row for row, flag in zip(rows, flags, strict=True) if flag != "true"]

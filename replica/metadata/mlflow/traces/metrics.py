@@ -13,11 +13,13 @@ from typing import Annotated, Any, Final, Literal, NamedTuple, get_args
 import msgspec
 
 from replica.metadata.mlflow.errors import invalid
-from replica.metadata.mlflow.filters import TEXT, Condition, compile_condition, parse_filter
+from replica.metadata.mlflow.filters import TEXT, parse_filter
 from replica.metadata.mlflow.paging import SortKey, paginate, validate_max_results
 from replica.metadata.mlflow.traces.conventions import MODEL, PROVIDER, SPAN_COST, TOKEN_COUNTS, is_number, span_field
 from replica.metadata.mlflow.traces.query import GRAMMAR, TIME, TraceFilter
 from replica.metadata.mlflow.traces.search import TraceSearch
+from replica.metadata.query.evaluator import compile_condition
+from replica.metadata.query.syntax import Condition
 from replica.metadata.storage.trace_keys import TIME_MS_MAX
 from replica.metadata.traces.model import NAME_TAG, SESSION, TOKEN_USAGE, Assessment, Span, parse_json
 

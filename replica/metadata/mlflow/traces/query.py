@@ -10,20 +10,10 @@ from typing import Any, Final
 import msgspec
 
 from replica.metadata.mlflow.errors import MlflowError, invalid
-from replica.metadata.mlflow.filters import (
-    ATTRIBUTE,
-    LISTS,
-    NULLS,
-    NUMERIC,
-    TEXT,
-    Condition,
-    Field,
-    Grammar,
-    Order,
-    compile_condition,
-    parse_order_by,
-)
+from replica.metadata.mlflow.filters import ATTRIBUTE, TEXT, Grammar, parse_order_by
 from replica.metadata.mlflow.traces.conventions import is_number, span_field, to_text
+from replica.metadata.query.evaluator import compile_condition
+from replica.metadata.query.syntax import LISTS, NULLS, NUMERIC, Condition, Field, Order
 from replica.metadata.storage.trace_keys import TIME_MS_MAX
 from replica.metadata.traces.model import NAME_TAG, SESSION, SOURCE_RUN, Assessment, Span, TraceInfo, parse_json
 from replica.metadata.traces.records import is_indexed, term
@@ -88,7 +78,7 @@ def parse_orders(clauses: Sequence[str]) -> list[Order]:
 
 def getter(field: Field) -> Callable[[TraceInfo], Any]:
     """Return the function that reads an attribute, a tag or metadata."""
-    entity, key = field
+    entity, key = field.entity, field.key
     if entity == ATTRIBUTE:
         return _ATTRIBUTES[key]
     return (lambda info: info.tags.get(key)) if entity == "tag" else (lambda info: info.metadata.get(key))
@@ -102,11 +92,11 @@ class TraceFilter:
         self.ids: list[str] | None = None
         self.term = b""
         """Every match has a start time in that range, one of those ids, and this term."""
-        self.span_tests: list[Callable[[Span], bool]] = []
+        self.span_tests: list[Callable[[Span], bool | None]] = []
         """One span must pass them all."""
         self.session_assessments: dict[str, list[Assessment]] | None = None
         """Assessments that count for all traces of a session. The caller fills it, unless it is None."""
-        self._tests: list[Callable[[TraceInfo], bool]] = []
+        self._tests: list[Callable[[TraceInfo], bool | None]] = []
         for condition in conditions:
             canonical = condition._replace(field=_canonical(condition.field))
             if canonical.field.entity == "span":
@@ -123,8 +113,8 @@ class TraceFilter:
         """Return True if a span passes all conditions on spans."""
         return all(test(span) for test in self.span_tests)
 
-    def _summary_test(self, condition: Condition) -> Callable[[TraceInfo], bool]:
-        field, operator, value = condition
+    def _summary_test(self, condition: Condition) -> Callable[[TraceInfo], bool | None]:
+        field, operator, value, _ = condition
         if field == _PROMPT:
             if operator != "=" or value.count("/") != 1:
                 raise invalid("A filter by prompt has the form prompt = 'NAME/VERSION'.")
@@ -142,10 +132,11 @@ class TraceFilter:
 
     def _assessed_values(self, info: TraceInfo, field: Field) -> list[Any]:
         shared = (self.session_assessments or {}).get(info.metadata.get(SESSION, ""), [])
-        return [each.value for each in info.assessments + shared if each.valid and (each.kind, each.name) == field]
+        valid = [each for each in info.assessments + shared if each.valid]
+        return [each.value for each in valid if each.kind == field.entity and each.name == field.key]
 
     def _narrow(self, condition: Condition) -> None:
-        field, operator, value = condition
+        field, operator, value, _ = condition
         if field == TIME:
             time_ms = math.floor(max(-1, min(value, TIME_MS_MAX + 1)))
             if operator in {"=", ">", ">="}:
@@ -153,21 +144,21 @@ class TraceFilter:
             if operator in {"=", "<", "<="}:
                 self.latest_ms = min(self.latest_ms, time_ms)
         elif field == ID and operator in {"=", "IN"}:
-            self.ids = [value] if operator == "=" else sorted(value)
+            self.ids = sorted(set(condition.constants))
         elif operator == "=":
             if field == _NAME or (field, value) == (_STATUS, "ERROR"):  # these select the most
-                self.term = self.term or term(*field, value)
-            elif field in {_RUN, _PROMPT, (ATTRIBUTE, "client_request_id")} or (
+                self.term = self.term or term(field.entity, field.key, value)
+            elif field in {_RUN, _PROMPT, Field(ATTRIBUTE, "client_request_id")} or (
                 field.entity in {"tag", "metadata"} and is_indexed(field.key)
             ):
-                self.term = term(*field, value)
+                self.term = term(field.entity, field.key, value)
 
 
 def _canonical(field: Field) -> Field:
     return _SYNONYMS.get(field, field)
 
 
-def _compile(condition: Condition) -> Callable[[Any], bool]:
+def _compile(condition: Condition) -> Callable[[Any], bool | None]:
     if condition.operator != "RLIKE":
         return compile_condition(condition)
     try:
@@ -183,9 +174,9 @@ def _compile(condition: Condition) -> Callable[[Any], bool]:
     return lambda text: text is not None and pattern.search(text) is not None
 
 
-def _value_test(condition: Condition) -> Callable[[Any], bool]:
+def _value_test(condition: Condition) -> Callable[[Any], bool | None]:
     """Return the test of an assessment's value. A quoted constant also equals the number or boolean that it spells."""
-    _, operator, constant = condition
+    operator, constant = condition.operator, condition.value
     if operator in NULLS:
         return lambda _: True
     if operator in {"=", "!="}:
@@ -200,7 +191,7 @@ def _value_test(condition: Condition) -> Callable[[Any], bool]:
     return lambda value: test(to_text(value))
 
 
-def _span_test(condition: Condition) -> Callable[[Span], bool]:
+def _span_test(condition: Condition) -> Callable[[Span], bool | None]:
     key, test = condition.field.key, _compile(condition)
     if key in {"name", "type", "status"}:
         return lambda span: test(span_field(span, key))

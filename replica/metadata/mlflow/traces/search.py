@@ -9,7 +9,7 @@ from typing import Final
 from replica.metadata.identifiers import mlflow_experiment_id
 from replica.metadata.mlflow.errors import invalid
 from replica.metadata.mlflow.experiments import ExperimentStore
-from replica.metadata.mlflow.filters import ATTRIBUTE, Order, parse_filter
+from replica.metadata.mlflow.filters import ATTRIBUTE, parse_filter
 from replica.metadata.mlflow.paging import (
     SortKey,
     decode_token,
@@ -28,6 +28,7 @@ from replica.metadata.mlflow.traces.query import (
     parse_orders,
 )
 from replica.metadata.mlflow.validation import validate_count
+from replica.metadata.query.syntax import Field, Order
 from replica.metadata.storage.trace_keys import TIME_MS_MAX, position
 from replica.metadata.traces.files import merge_spans
 from replica.metadata.traces.model import SESSION, SIZE_STATS, Span, TraceRecord, parse_json
@@ -200,7 +201,7 @@ def _is_past(scanned: TraceRecord, worst: TraceRecord, orders: list[Order]) -> b
 
 
 def _sort_key(order: Order, experiments: Mapping[int, str]) -> SortKey[TraceRecord]:
-    if order.field == (ATTRIBUTE, "experiment_id"):
+    if order.field == Field(ATTRIBUTE, "experiment_id"):
         return (lambda record: int(experiments[record.experiment])), order.descending
     read = getter(order.field)
     return (lambda record: read(record.info)), order.descending

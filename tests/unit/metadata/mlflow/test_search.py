@@ -8,9 +8,11 @@ import pytest
 from replica.client import Put
 from replica.metadata.mlflow import MlflowError, run_columns, run_search
 from replica.metadata.mlflow.entities import Metric, Pair
-from replica.metadata.mlflow.filters import Condition, Field, Order, compile_condition, parse_filter, parse_order_by
+from replica.metadata.mlflow.filters import parse_filter, parse_order_by
 from replica.metadata.mlflow.paging import paginate
 from replica.metadata.mlflow.run_search import GRAMMAR
+from replica.metadata.query.evaluator import compile_condition
+from replica.metadata.query.syntax import Condition, Field, Order
 
 FRAGMENTS = [
     *("metrics", "params", "tags", "attributes", "dataset", "run_id", "name", "x", "é", "AND", "OR", "NOT", "IN", "IS"),
@@ -39,7 +41,7 @@ def test_conditions_and_orders_are_parsed():
     assert parse_filter(source, GRAMMAR) == [
         Condition(Field("metric", "val/loss"), "<=", 0.001),
         Condition(Field("tag", "mlflow.user"), "ILIKE", "A%"),
-        Condition(Field("attribute", "run_id"), "NOT IN", frozenset("a")),
+        Condition(Field("attribute", "run_id"), "NOT IN", ("a",)),
         Condition(Field("param", "p"), "IS NULL", None),
     ]
     assert parse_order_by(['metrics."a b" desc', "created"], GRAMMAR) == [
