@@ -52,6 +52,8 @@ def build_tree(tree, changes):
     (tree / "sitecustomize.py").write_text(f"{(HERE / 'redirects.py').read_text()}\ninstall({changes.moved!r})\n")
     (tree / "left_out.json").write_text(json.dumps([test for entry in changes.left_out for test in entry.tests]))
     shutil.copy(HERE / "plugin.py", tree / "last_release_plugin.py")
+    (tree / "tests/last_release").mkdir(exist_ok=True)
+    shutil.copy(HERE / "adapters.py", tree / "tests/last_release")
     shutil.copy(HERE / "fragments.py", tree / "tests/test_manual_fragments.py")
 
 
