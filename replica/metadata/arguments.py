@@ -9,6 +9,7 @@ import json
 import os
 import re
 from collections.abc import Iterable, Mapping
+from numbers import Integral
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -17,12 +18,16 @@ from replica.client import arguments
 from replica.client.errors import InvalidArgument
 from replica.kv.operations import REVISION_MAX
 from replica.metadata.errors import InvalidValue
-from replica.metadata.model import Ref
+from replica.metadata.identifiers import padded_native_id
+from replica.metadata.model import SERIAL_BITS, Ref
 
 T = TypeVar("T")
 
 JSON_DEPTH_MAX: Final = 500
 """Maximum nesting of a JSON value, which must still be decodable when the call stack is deep."""
+
+NUMBER: Final = re.compile(r"#?([0-9]{1,18})")
+"""An id, or the serial number that the console shows."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 
@@ -36,12 +41,28 @@ def as_int(value: object, what: str, *, least: int = 0, most: int = REVISION_MAX
 
 
 def id_of(ref: Ref) -> int:
-    """Return the id of an object, or the id itself. Raises `InvalidValue`."""
+    """Return the id of an object, or the id itself, also from decimal or hexadecimal text. Raises `InvalidValue`."""
+    if isinstance(ref, str) and (spelled := spelled_id(ref)):
+        return spelled
     identity = ref if isinstance(ref, int) or hasattr(ref, "__index__") else getattr(ref, "id", None)
     try:
         return as_int(identity, "an id", least=1)
     except InvalidValue:
         raise InvalidValue(f"expected an object or its id, not a value of type {type(ref).__name__}") from None
+
+
+def spelled_id(text: str) -> int | None:
+    """Return the id that a text spells in full, as a flag, a file or the environment gives it."""
+    text = text.strip().lower()
+    number = int(match[1]) if (match := NUMBER.fullmatch(text)) else padded_native_id(text)
+    return number if number and number >> SERIAL_BITS else None
+
+
+def needs_lookup(ref: object) -> bool:
+    """Return True for a reference that only the store can turn into an id: other text, or a number below all ids."""
+    if isinstance(ref, str):
+        return spelled_id(ref) is None
+    return not isinstance(ref, bool) and isinstance(ref, Integral) and 0 < int(ref) < 1 << SERIAL_BITS
 
 
 def run_id_of(ref: Ref | str) -> int:

@@ -64,7 +64,7 @@ class Load:
     """
 
     def __init__(self, store: BackendOwner) -> None:
-        backend = store.backend
+        backend = self.backend = store.backend
         self._db, self._keys = backend.db, backend.db.keys
         self._types = backend.types
         self._writer = backend.writer

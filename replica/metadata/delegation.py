@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import functools
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from contextlib import aclosing
 from operator import attrgetter
 from typing import Any, Concatenate, ParamSpec, TypeVar
+
+from replica.metadata.arguments import as_tuple, needs_lookup
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -14,17 +17,47 @@ C = TypeVar("C", bound=type)
 
 
 def delegate(path: str, method: Callable[Concatenate[Any, P], R]) -> Callable[Concatenate[Any, P], R]:
-    """Return a method, with the signature and docstring of ``method``, that calls it on the attribute at ``path``."""
+    """Return a method, with the signature and docstring of ``method``, that calls it on the attribute at ``path``.
+
+    An asynchronous method receives ids for the parameters that it declares as `Ref` or ``Iterable[Ref]``, in whatever
+    form the caller gave them: the facade's ``backend`` resolves them. A ``Ref | str`` is passed on as it is.
+    """
     bound = attrgetter(f"{path}.{method.__name__}")
+    parameters = list(inspect.signature(method).parameters.values())[1:]
+    references = [
+        (position, each.name, each.annotation == "Iterable[Ref]")
+        for position, each in enumerate(parameters)
+        if each.annotation in {"Ref", "Ref | None", "Iterable[Ref]"}
+    ]
+
+    async def resolve(self: Any, args: list[Any], kwargs: dict[str, Any]) -> list[Any]:
+        async def identify(ref: Any) -> Any:
+            return await self.backend.resolver.identify(ref, kwargs.get("at")) if needs_lookup(ref) else ref
+
+        for position, name, is_list in references:
+            if position >= len(args) and name not in kwargs:
+                continue
+            given: Any = kwargs if name in kwargs else args
+            key = name if name in kwargs else position
+            if not is_list:
+                given[key] = await identify(given[key])
+            elif isinstance(given[key], Iterable) and not isinstance(given[key], str | bytes):
+                given[key] = [await identify(ref) for ref in as_tuple(given[key], name)]
+        return args
 
     def call(self: Any, /, *args: Any, **kwargs: Any) -> Any:
         return bound(self)(*args, **kwargs)
 
     async def call_async(self: Any, /, *args: Any, **kwargs: Any) -> Any:
-        return await bound(self)(*args, **kwargs)
+        return await bound(self)(*await resolve(self, [*args], kwargs), **kwargs)
+
+    async def iterate(self: Any, /, *args: Any, **kwargs: Any) -> Any:
+        async with aclosing(bound(self)(*await resolve(self, [*args], kwargs), **kwargs)) as items:
+            async for item in items:
+                yield item
 
     wrapper: Any = call_async if inspect.iscoroutinefunction(method) else call
-    return functools.update_wrapper(wrapper, method)
+    return functools.update_wrapper(iterate if references and inspect.isasyncgenfunction(method) else wrapper, method)
 
 
 def facade(cls: C) -> C:

@@ -195,8 +195,8 @@ class Context(Object, frozen=True, kw_only=True, omit_defaults=True, tag_field="
 
 
 AnyObject: TypeAlias = Artifact | Execution | Context
-Ref = Artifact | Execution | Context | int
-"""An object or its id."""
+Ref = Artifact | Execution | Context | int | str
+"""An object, its id, or a text that `AsyncMetadata.lookup` accepts."""
 
 
 class Asset(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -324,6 +324,11 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
 def is_deleted(found: Object) -> bool:
     """Return True if a run, an experiment or a logged model is soft-deleted."""
     return DELETED_PROPERTY in found.custom
+
+
+def asset_name_of(version: Artifact) -> str:
+    """Return the name of a version's asset; empty for any other artifact."""
+    return (version.name or "").rpartition("@")[0] if version.asset else ""
 
 
 def now_ms() -> int:

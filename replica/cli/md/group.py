@@ -39,9 +39,9 @@ if TYPE_CHECKING:
 def md() -> None:
     """Machine-learning metadata: types, artifacts, runs, versions, lineage.
 
-    REF names an object: an id, '#number' as the console shows it, Type:name, an alias, or name@version (name@latest) of
-    a model, data set or package. Without endpoints, and with no cluster at the default ones, the commands use the local
-    store if there is one.
+    REF names an object: an id, '#number' as the console shows it, MLflow's id of a run, Type:name, an alias, or
+    name@version (name@latest) of a model, data set or package. Without endpoints, and with no cluster at the default
+    ones, the commands use the local store if there is one.
     """
 
 

@@ -52,7 +52,10 @@ def tag(*, ref: str, tags: tuple[str, ...], remove: tuple[str, ...], as_json: bo
 @at_option
 @store_options
 def alias(*, name: str | None, ref: str | None, remove: bool, at: int | None, as_json: bool, **connection: Any) -> None:
-    """Atomically point the alias NAME at REF. Without REF, print aliases and their targets."""
+    """Atomically point the alias NAME at REF. Without REF, print aliases and their targets.
+
+    For an alias of a model, REF may be the number of a version: synod md alias classifier@production 4
+    """
     if remove and (name is None or ref is not None):
         raise click.UsageError("--remove takes the NAME of an alias, and no REF")
     if at is not None and (remove or ref is not None):
@@ -60,7 +63,7 @@ def alias(*, name: str | None, ref: str | None, remove: bool, at: int | None, as
     with open_metadata(as_json=as_json, **connection) as metadata:
         if remove or ref is not None:
             assert name is not None
-            metadata.alias(name, None if ref is None else metadata.lookup(ref))
+            metadata.alias(name, ref)
         revision = at or metadata.revision()
         known = {each: target for each, target in metadata.aliases(at=revision).items() if name in {None, each}}
         targets = {each: metadata.get(target, at=revision) for each, target in known.items()}

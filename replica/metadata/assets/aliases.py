@@ -2,21 +2,24 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterable, Sequence
 from types import EllipsisType
 from typing import Final
 
-from replica.metadata.arguments import as_text, as_tuple, id_of
+from replica.metadata.arguments import as_text, as_tuple, id_of, needs_lookup
 from replica.metadata.assets.references import LATEST, Resolver
 from replica.metadata.assets.versions import AssetStore, validate_asset_name
-from replica.metadata.errors import AliasMoved, InvalidValue, WrongState
-from replica.metadata.model import DRAFT, MODEL_TYPE, NAME_BYTES_MAX, PURGED, Artifact, Ref, Version
+from replica.metadata.errors import AliasMoved, InvalidValue, NotFound, WrongState
+from replica.metadata.model import DRAFT, MODEL_TYPE, NAME_BYTES_MAX, PURGED, Artifact, Ref, Version, asset_name_of
 from replica.metadata.storage.database import Database, reclaiming
 from replica.metadata.storage.keys import ALIAS, validate_text
 from replica.metadata.storage.transaction import TransactionBuilder
 
 ALIASES_MAX: Final = 16
 """Maximum number of aliases in one call."""
+
+_logger: Final = logging.getLogger("synod.tracking")
 
 
 class AliasStore:
@@ -26,8 +29,11 @@ class AliasStore:
         self._db, self._keys = db, db.keys
         self._assets, self._resolver = assets, resolver
 
-    async def alias(self, alias: str, ref: Ref | None, *, if_current: Ref | EllipsisType | None = ...) -> None:
+    async def alias(self, alias: str, ref: Ref | str | None, *, if_current: Ref | EllipsisType | None = ...) -> None:
         """Atomically point an alias at an artifact, or remove it if ``ref`` is None.
+
+        For the alias ``NAME@WORD`` of a model or another asset, a number such as 4 is that of one of its versions.
+        Any other target is accepted too, with a warning.
 
         Args:
             if_current: compare-and-swap: the expected current target, or None if the alias must be unset.
@@ -36,22 +42,24 @@ class AliasStore:
             AliasMoved: the alias does not point at ``if_current``.
             WrongState: the artifact is purged or a draft.
         """
-        validate_alias(alias)
-        key, target = self._keys.alias(alias), None if ref is None else id_of(ref)
+        name, inputs = validate_alias(alias).rpartition("@")[0], [self._keys.alias(alias)]
+        if ref is not None and not needs_lookup(ref):
+            inputs.append(self._keys.object(id_of(ref)))
 
-        async def build(txn: TransactionBuilder) -> None:
-            item = await txn.get(key)
-            current = None if item is None else int(item.value)
-            if if_current is not ... and current != (expected := None if if_current is None else id_of(if_current)):
-                raise AliasMoved(f"the alias {alias!r} points at {current}, not at {expected}", current)
-            await self._move(txn, alias, target)
+        async def build(txn: TransactionBuilder) -> Artifact | None:
+            if if_current is not ...:
+                item = await txn.get(self._keys.alias(alias))
+                await self.require_target(txn, alias, name, None if item is None else int(item.value), if_current)
+            target = None if ref is None else await self._read_target(txn, alias, ref)
+            await self.write_alias(txn, alias, None if target is None else target.id)
+            return target
 
-        with reclaiming(when=target is None):
-            await self._db.transact(
-                "alias", build, prefetch=[key] if target is None else [key, self._keys.object(target)]
-            )
+        with reclaiming(when=ref is None):
+            target = await self._db.transact("alias", build, prefetch=inputs)
+        if name and target is not None and target.asset and asset_name_of(target) != name:
+            _logger.warning("the alias %r now points at %r, which is not a version of %r", alias, target.name, name)
 
-    async def set_alias(self, alias: str, version: int | str | Artifact) -> Artifact:
+    async def set_alias(self, alias: str, version: Ref) -> Artifact:
         """See `synod.set_alias`."""
         model, _, word = as_text("an alias", alias).rpartition("@")
         if not model:
@@ -59,23 +67,33 @@ class AliasStore:
         validate_alias(f"{model}@{validate_word(word)}")
 
         async def build(txn: TransactionBuilder) -> Artifact:
-            target = await self._resolver.version_of(model, version, txn.revision)
-            if (target.name or "").rpartition("@")[0] != model:
+            if Version.parse_stored(str(version)) and await txn.peek(self._keys.asset_name(model)) is None:
+                raise NotFound(f"no model is called {model!r}")
+            target = await self._read_target(txn, alias, version if isinstance(version, Artifact) else str(version))
+            if asset_name_of(target) != model:
                 raise InvalidValue(f"{target.label} is not a version of {model!r}")
-            await self._move(txn, alias, target.id)
+            await self.write_alias(txn, alias, target.id)
             return target
 
-        return await self._db.transact("alias", build, prefetch=[self._keys.alias(alias)])
+        return await self._db.transact("alias", build, prefetch=[self._keys.alias(alias), self._keys.asset_name(model)])
 
-    async def _move(self, txn: TransactionBuilder, alias: str, identity: int | None) -> None:
-        """Like `write_alias`, but check that the artifact may have the alias."""
-        if identity is not None:
-            target = await self._assets.read_artifact(txn, identity)
-            if target.type == MODEL_TYPE and alias.rpartition("@")[2].isdecimal() and "@" in alias:
-                raise InvalidValue(f"{alias!r} names a version and cannot be an alias")
-            if target.state in {PURGED, DRAFT}:
-                raise WrongState(f"{target.label} is {target.state}")
-        await self.write_alias(txn, alias, identity)
+    async def require_target(
+        self, txn: TransactionBuilder, what: str, name: str, current: int | None, expected: Ref | None
+    ) -> None:
+        """Raise `AliasMoved` unless an alias or a stage of the asset ``name`` has the expected target."""
+        identity = None if expected is None else await self._resolver.target_of(name, expected, txn.revision)
+        if current != identity:
+            raise AliasMoved(f"{what!r} points at {current}, not at {identity}", current)
+
+    async def _read_target(self, txn: TransactionBuilder, alias: str, ref: Ref) -> Artifact:
+        """Read an artifact for update, and check that it may have the alias."""
+        name, _, word = alias.rpartition("@")
+        target = await self._assets.read_artifact(txn, await self._resolver.target_of(name, ref, txn.revision))
+        if target.type == MODEL_TYPE and word.isdecimal() and "@" in alias:
+            raise InvalidValue(f"{alias!r} names a version and cannot be an alias")
+        if target.state in {PURGED, DRAFT}:
+            raise WrongState(f"{target.label} is {target.state}")
+        return target
 
     async def write_alias(self, txn: TransactionBuilder, alias: str, target: int | None) -> None:
         """Move or remove an alias, together with the back reference at its target."""
@@ -118,11 +136,13 @@ class AliasStore:
         return await self.words_at(name, [each.id for each in targets if each.asset == asset], revision)
 
 
-def validate_alias(alias: str) -> None:
+def validate_alias(alias: str) -> str:
+    """Return a name that an alias may have. Raises `InvalidValue`."""
     validate_text("an alias", alias, NAME_BYTES_MAX)
     name, _, suffix = alias.rpartition("@")
     if name and (suffix == LATEST or Version.parse(suffix) is not None):
         raise InvalidValue(f"{alias!r} names a version and cannot be an alias")
+    return alias
 
 
 def validate_word(word: object) -> str:

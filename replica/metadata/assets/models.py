@@ -31,6 +31,7 @@ from replica.metadata.model import (
     Asset,
     Context,
     Ref,
+    asset_name_of,
     now_ms,
 )
 from replica.metadata.objects.reader import ObjectReader
@@ -117,7 +118,7 @@ class ModelStore:
 
         async def build(txn: TransactionBuilder) -> None:
             version = await self._assets.read_artifact(txn, id_of(ref))
-            asset = await self.find((version.name or "").rpartition("@")[0], txn.revision)
+            asset = await self.find(asset_name_of(version), txn.revision)
             if asset is None or asset.id != version.asset or version.state not in {PUBLISHED, ARCHIVED}:
                 raise InvalidValue(f"{version.label} is not a published or archived version of a model")
             await self.write_transition(txn, asset, version, stage, archive_others=False)

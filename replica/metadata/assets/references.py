@@ -1,26 +1,35 @@
 """The one reader of references to objects.
 
 Text is tried in this order: an alias; ``name@1.2.3``, ``name@latest`` or the name of an asset; an id, or the
-console's ``#number``; ``Type:name`` or ``Type:id``.
+console's ``#number``; ``Type:name`` or ``Type:id``; MLflow's hexadecimal id of a run.
 """
 
 from __future__ import annotations
 
-import re
 from contextlib import suppress
 from typing import Final
 
+from replica.metadata.arguments import NUMBER, id_of, needs_lookup
 from replica.metadata.assets.versions import AssetStore
-from replica.metadata.errors import NotFound
-from replica.metadata.model import NAME_BYTES_MAX, PUBLISHED, SERIAL_BITS, AnyObject, Artifact, TypeDef, Version
+from replica.metadata.errors import NotFound, StaleRevision
+from replica.metadata.identifiers import is_external_run_id, padded_native_id
+from replica.metadata.model import (
+    NAME_BYTES_MAX,
+    PUBLISHED,
+    SERIAL_BITS,
+    AnyObject,
+    Artifact,
+    Execution,
+    Ref,
+    TypeDef,
+    Version,
+)
 from replica.metadata.objects.reader import ObjectReader
 from replica.metadata.objects.types import TypeCatalog
 from replica.metadata.storage.database import Database
 from replica.metadata.storage.keys import type_number, validate_text
 
 LATEST: Final = "latest"
-
-_NUMBER: Final = re.compile(r"#?([0-9]{1,18})")
 
 
 class Resolver:
@@ -43,12 +52,12 @@ class Resolver:
             raise NotFound(f"{text!r} names the {found.kind} {found.id}, not an artifact: lookup() returns any object")
         return found
 
-    async def lookup(self, text: str, *, at: int | None = None) -> AnyObject:
+    async def lookup(self, text: str | int, *, at: int | None = None) -> AnyObject:
         """Like `resolve` for any object; also accepts ``Type:name``, ``Type:id``, an id and ``#number``.
 
-        Raises `NotFound` if nothing matches.
+        A run is also found by MLflow's hexadecimal id. Raises `NotFound` if nothing matches.
         """
-        validate_text("a name", text, 2 * NAME_BYTES_MAX)
+        text = validate_text("a name", str(text) if hasattr(text, "__index__") else text, 2 * NAME_BYTES_MAX)
         (alias,), revision = await self._db.snapshot([self._keys.alias(text)], at)
         if alias is not None:
             return await self._reader.get(int(alias.value), at=revision)
@@ -57,17 +66,43 @@ class Resolver:
             (await self._version(name, suffix, revision) if name else None)
             or await self._version(text, LATEST, revision)  # MLflow's clients may put @ in the name of a model
             or await self._printed(text, revision)
+            or await self._by_run_id(text.strip().lower(), revision)
         )
         if found is None:
             raise NotFound(f"nothing is called {text!r} at revision {revision}{await self._hint(text, revision)}")
         return found
 
-    async def version_of(self, name: str, version: int | str | Artifact, revision: int) -> Artifact:
-        """Like `resolve`, but a number is that of a version of the asset ``name``."""
-        if isinstance(version, Artifact):
-            return version
-        numbered = not isinstance(version, str) or version.isdecimal()
-        return await self.resolve(f"{name}@{version}" if numbered else str(version), at=revision)
+    async def identify(self, ref: Ref, at: int | None = None) -> int:
+        """Return the id for any reference. An object or a full id needs no request. Raises `NotFound` for text."""
+        if not needs_lookup(ref):
+            return id_of(ref)
+        try:
+            if isinstance(ref, str):
+                return (await self.lookup(ref, at=at)).id
+            # Only a run is known by its number alone: for an artifact, the caller more likely means a version.
+            revision = await self._db.at(at)
+            run = await self._by_number(await self._types.types_at(revision, "execution"), str(ref), revision)
+            return id_of(run or ref)
+        except StaleRevision:  # histories reach further back than revisions, and numbers never change
+            if at is None or not (NUMBER.fullmatch(str(ref)) or is_external_run_id(str(ref))):
+                raise
+            return await self.identify(ref)
+
+    async def target_of(self, name: str, ref: Ref, revision: int) -> int:
+        """Like `identify`, for the target of an alias of ``name``. If that is an asset, a number names its version."""
+        if not needs_lookup(ref):
+            return id_of(ref)
+        number = str(ref).strip()
+        if Version.parse_stored(number) and (asset := await self._db.get_key(self._keys.asset_name(name), revision)):
+            if (found := await self._assets.numbered(int(asset.value), number, revision)) is None:
+                raise NotFound(f"{name!r} has no version {number}{await self._hint(f'{name}@{number}', revision)}")
+            return found.id
+        return await self.identify(ref, revision)
+
+    async def _by_run_id(self, text: str, revision: int) -> AnyObject | None:
+        ids = await self._reader.ids_at([self._keys.external(text)] if is_external_run_id(text) else [], revision)
+        found = await self._reader.objects_at([identity] if (identity := padded_native_id(text)) else ids, revision)
+        return next((each for each in found if isinstance(each, Execution)), None)
 
     async def _version(self, name: str, suffix: str, revision: int) -> Artifact | None:
         if (asset := await self._db.get_key(self._keys.asset_name(name), revision)) is None:
@@ -98,7 +133,7 @@ class Resolver:
 
     async def _by_number(self, types: list[TypeDef], text: str, revision: int) -> AnyObject | None:
         """Return the object with an id, or with a serial number, which is unique across all types."""
-        if (match := _NUMBER.fullmatch(text)) is None:
+        if (match := NUMBER.fullmatch(text.strip())) is None:
             return None
         number = int(match[1])
         ids = [each.number << SERIAL_BITS | number for each in types if type_number(number) in {0, each.number}]

@@ -263,7 +263,7 @@ def set_alias(
     """Point an alias at a version of a model, and return that version: ``set_alias("classifier@production", 2)``.
 
     Args:
-        version: its number, what `log_model` returned, ``"classifier@2"``, or ``"classifier"`` for the latest.
+        version: its number or id, what `log_model` returned, ``"classifier@2"``, or ``"classifier"`` for the latest.
 
     Raises:
         NotFound: there is no such version.
