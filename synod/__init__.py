@@ -76,13 +76,26 @@ if TYPE_CHECKING:
         WrongState,
         WrongValue,
     )
-    from replica.metadata.tracking.fluent import connect, connect_async, download, runs, set_alias, start_run
+    from replica.metadata.tracking.fluent import (
+        connect,
+        connect_async,
+        download,
+        promotions,
+        rollback,
+        runs,
+        set_alias,
+        start_run,
+        watch_promotions,
+    )
 
 __all__ = [
     "__version__",
     "start_run",
     "runs",
     "set_alias",
+    "promotions",
+    "rollback",
+    "watch_promotions",
     "download",
     "connect",
     "connect_async",
@@ -144,12 +157,11 @@ __all__ = [
 ]
 
 _MODULES = ("replica.client", "replica.metadata", "replica.datasets.content")
-_FLUENT = frozenset({"start_run", "runs", "set_alias", "download", "connect", "connect_async"})
 
 
 def __getattr__(name: str) -> Any:
     if name in __all__:
-        for module in ("replica.metadata.tracking.fluent",) if name in _FLUENT else _MODULES:
+        for module in ("replica.metadata.tracking.fluent",) if name.islower() else _MODULES:
             if (found := getattr(import_module(module), name, None)) is not None:
                 globals()[name] = found
                 return found

@@ -15,7 +15,7 @@ from replica.console.rendering import redirect
 from replica.metadata import Artifact, Context
 from replica.metadata.mlflow.mapping import experiment_id_of
 from replica.metadata.mlflow.store import MlflowStore
-from replica.metadata.model import EXPERIMENT, MODEL_TYPE
+from replica.metadata.model import EXPERIMENT, MODEL_TYPE, asset_name_of
 
 Action = Callable[[MlflowStore, int, Mapping[str, str]], Awaitable[object]]
 
@@ -40,10 +40,17 @@ async def _note(store: MlflowStore, identity: int, fields: Mapping[str, str]) ->
 
 async def _model_alias(store: MlflowStore, identity: int, fields: Mapping[str, str]) -> None:
     found = await store.metadata.get(identity)
-    if not (isinstance(found, Artifact) and found.type == MODEL_TYPE and found.version and found.name):
+    if not (isinstance(found, Artifact) and found.type == MODEL_TYPE and found.version):
         raise HTTPException(400, "Nothing was changed: this is not a version of a model")
     word = fields.get("alias", "").strip().removeprefix("@")
-    await store.metadata.backend.aliases.set_alias(f"{found.name.rpartition('@')[0]}@{word}", found)
+    await store.metadata.backend.aliases.set_alias(f"{asset_name_of(found)}@{word}", found)
+
+
+async def _rollback(store: MlflowStore, identity: int, fields: Mapping[str, str]) -> None:
+    """Roll back only if the target is still the one that the page showed; 0 stands for none."""
+    await store.metadata.rollback(
+        fields.get("name", ""), stage=fields.get("stage") or None, if_current=identity or None
+    )
 
 
 async def _restore_experiment(store: MlflowStore, identity: int, _fields: Mapping[str, str]) -> None:
@@ -57,7 +64,8 @@ ACTIONS: Final[dict[str, Action]] = {
     "alias": lambda store, ref, form: store.metadata.alias(form.get("alias", "").strip(), ref),
     "remove-alias": lambda store, ref, form: store.metadata.alias(form.get("alias", ""), None, if_current=ref),
     "model-alias": _model_alias,
-    "stage": lambda store, ref, form: store.metadata.backend.models.set_stage(ref, form.get("stage", "")),
+    "stage": lambda store, ref, form: store.metadata.set_stage(ref, form.get("stage", "")),
+    "rollback": _rollback,
     "restore-experiment": _restore_experiment,
     "archive": lambda store, ref, _: store.metadata.archive(ref),
     "unarchive": lambda store, ref, _: store.metadata.unarchive(ref),

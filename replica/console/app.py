@@ -74,6 +74,7 @@ ROUTES: Final[tuple[tuple[str, Handler], ...]] = (
     *((f"/{table}.csv", export.export) for table in PLURALS.values()),
     ("/models", models.models),
     ("/models/{name:path}", models.model),
+    ("/promotions", models.promotions),
     ("/versions", versions.assets),
     ("/versions/{name:path}", versions.versions),
     ("/lineage/{id:int}", lineage.show),

@@ -13,6 +13,7 @@ keys, so a protocol that orders keys independently raises `NeedsTotalOrder`.
 ``docs/internals/metadata.md`` describes the guarantees and the key layout.
 """
 
+from replica.metadata.assets.promotion_watch import PromotionWatch
 from replica.metadata.bulk_load import Load
 from replica.metadata.errors import (
     AliasMoved,
@@ -47,6 +48,8 @@ from replica.metadata.model import (
     Execution,
     MetricSummary,
     Point,
+    Promotion,
+    StageChange,
     TypeDef,
     Version,
 )
@@ -78,6 +81,8 @@ __all__ = [
     "Curve",
     "Curves",
     "AuditRecord",
+    "Promotion",
+    "StageChange",
     # results and handles
     "Page",
     "Lineage",
@@ -85,6 +90,7 @@ __all__ = [
     "Change",
     "Changes",
     "SyncChanges",
+    "PromotionWatch",
     "Run",
     "SyncRun",
     "Output",

@@ -7,6 +7,8 @@ from typing import Protocol
 from replica.client import AsyncStore
 from replica.metadata.assets.aliases import AliasStore
 from replica.metadata.assets.models import ModelStore
+from replica.metadata.assets.promotion_log import PromotionLog
+from replica.metadata.assets.promotions import PromotionStore
 from replica.metadata.assets.references import Resolver
 from replica.metadata.assets.renaming import AssetRenamer
 from replica.metadata.assets.versions import AssetStore
@@ -35,11 +37,12 @@ class Backend:
         self.reader = ObjectReader(db, self.types)
         self.writer = ObjectWriter(db, self.types)
         self.files = self.writer.files
-        self.tags = TagStore(db)
-        self.assets = AssetStore(db, self.types, self.reader, self.writer)
+        log = self.promotion_log = PromotionLog(db, self.reader)
+        self.tags = TagStore(db, log.record_stage_tag)
+        self.assets = AssetStore(db, self.types, self.reader, self.writer, log)
         self.resolver = Resolver(db, self.types, self.reader, self.assets)
-        self.aliases = AliasStore(db, self.assets, self.resolver)
-        self.renamer = AssetRenamer(db, self.assets, self.aliases)
+        self.aliases = AliasStore(db, self.assets, self.resolver, log)
+        self.renamer = AssetRenamer(db, self.assets, self.aliases, log)
         self.models = ModelStore(
             db,
             self.types,
@@ -49,7 +52,9 @@ class Backend:
             assets=self.assets,
             aliases=self.aliases,
             renamer=self.renamer,
+            log=log,
         )
+        self.promotions = PromotionStore(db, log, self.assets, self.aliases, self.models)
         self.summaries = SummaryStore(db)
         self.series = SeriesReader(db, self.summaries.tails)
         self.merger = Merger(db, self.summaries)

@@ -17,6 +17,7 @@ from typing import Final
 import msgspec
 
 from replica.client import AsyncStore, KeyValue, SynodError, connect_async
+from replica.metadata.assets.promotion_log import decode_promotion
 from replica.metadata.metrics.check import PointChecker
 from replica.metadata.metrics.summaries import WriterSummary
 from replica.metadata.model import (
@@ -72,6 +73,7 @@ class Report(msgspec.Struct):
     chunks: int = 0
     summaries: int = 0
     tags: int = 0
+    promotions: int = 0
 
     def add(self, text: str) -> None:
         """Record a fault."""
@@ -338,7 +340,20 @@ class _Checker:
             if parsed is not None:
                 numbered.setdefault(owner, []).append((parsed, identity))
 
+        def promotion(item: KeyValue) -> None:
+            self.report.promotions += 1
+            owner, record = leading_id(self.keys.promotions, item.key), decode_promotion(item.value)
+            history, hint = (
+                self.keys.promotion_history(owner, record.name, is_stage=record.is_stage),
+                trailing_id(item.key),
+            )
+            if (owner and owner not in assets) or item.key != self.keys.promotion(history, hint):
+                self.report.add(f"the move {item.key!r} is not in the history of an alias or stage")
+            if not record.replaced <= hint < item.create_revision or item.version != 1:
+                self.report.add(f"the move {item.key!r} was modified, or its hint is not before its commit")
+
         await self._visit_all(self.keys.assets, asset)
+        await self._visit_all(self.keys.promotions, promotion)
         await self._visit_all(self.keys.asset_names, name)
         await self._visit_all(self.keys.versions, version)
         for key in names:

@@ -111,7 +111,7 @@ class CyclicParent(MetadataError):
 
 
 class AliasMoved(MetadataError, Conflict):
-    """An alias does not point at the expected artifact. ``current`` is its target, or None if it is unset."""
+    """An alias or stage does not point at the expected artifact. ``current`` is its target, or None if it is unset."""
 
     advice = "resolve the alias again and retry"
 

@@ -306,6 +306,51 @@ class AuditRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     attempt: int = 0
     revision: int = 0
     """The commit revision, which orders the log; not stored."""
+    promoted: tuple[str, ...] = ()
+    """The aliases that it moved or removed, and as ``MODEL/STAGE`` the stages that a version entered or left."""
+
+
+class StageChange(msgspec.Struct, frozen=True):
+    """The version of a model with this number went from one stage to another."""
+
+    version: int
+    before: str
+    after: str
+
+
+class Promotion(msgspec.Struct, frozen=True, kw_only=True):
+    """One move of an alias or a stage. A stage points at its newest version, which MLflow's clients load."""
+
+    name: str
+    """The alias, or the name of the stage's model."""
+    stage: str | None = None
+    before: int | None = None
+    after: int | None = None
+    """The ids of the targets; None if there was none."""
+    before_name: str = ""
+    after_name: str = ""
+    """What the targets are called now, such as ``classifier@3``."""
+    revision: int = 0
+    time_ms: int = 0
+    actor: str = ""
+    action: str = ""
+    """That of the audit record, such as ``alias``, ``log model`` or ``rollback``."""
+    changes: tuple[StageChange, ...] = ()
+    """For a stage, all versions that entered or left it."""
+    gap: bool = False
+    """True in place of one or more moves that an earlier release made, and did not record. Their actor and time are
+    unknown, and ``revision`` may be later than the last of them."""
+
+    @property
+    def label(self) -> str:
+        """The alias, or ``MODEL/STAGE``, as in the audit log."""
+        return self.name if self.stage is None else f"{self.name}/{self.stage}"
+
+    @property
+    def description(self) -> str:
+        """The action and the changes of stages, for display."""
+        changes = ", ".join(f"v{change.version} {change.before} → {change.after}" for change in self.changes)
+        return "not recorded" if self.gap else f"{self.action}: {changes}" if changes else self.action
 
 
 class Change(msgspec.Struct, frozen=True, kw_only=True):

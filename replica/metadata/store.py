@@ -9,6 +9,9 @@ from replica.client import AsyncStore
 from replica.kv.operations import Simple
 from replica.metadata.assets.aliases import AliasStore
 from replica.metadata.assets.contents import ContentStore
+from replica.metadata.assets.models import ModelStore
+from replica.metadata.assets.promotion_watch import PromotionWatch
+from replica.metadata.assets.promotions import PromotionStore
 from replica.metadata.assets.references import Resolver
 from replica.metadata.assets.versions import AssetStore
 from replica.metadata.backend import Backend
@@ -131,6 +134,9 @@ class AsyncMetadata:
     unarchive = delegate("backend.assets", AssetStore.unarchive)
     alias = delegate("backend.aliases", AliasStore.alias)
     aliases = delegate("backend.aliases", AliasStore.aliases)
+    set_stage = delegate("backend.models", ModelStore.set_stage)
+    promotions = delegate("backend.promotions", PromotionStore.promotions)
+    rollback = delegate("backend.promotions", PromotionStore.rollback)
     resolve = delegate("backend.resolver", Resolver.resolve)
     lookup = delegate("backend.resolver", Resolver.lookup)
     assets = delegate("backend.assets", AssetStore.assets)
@@ -219,6 +225,24 @@ class AsyncMetadata:
             await self.backend.db.open()
             return None
         return await self._contents.open(ref, at=at, cache=cache, storage_options=storage_options)
+
+    async def watch_promotions(self, name: str, *, stage: str | None = None, coalesce: bool = False) -> PromotionWatch:
+        """Watch an alias, or a ``stage`` of the model ``name``: its last move if it is set, then each new target.
+
+            async with await md.watch_promotions("classifier@production") as watch:
+                async for move in watch:
+                    print(move.after_name)
+
+        It waits through outages and catches up afterwards, also if revisions have been compacted meanwhile.
+
+        Args:
+            coalesce: skip the moves that later ones have overtaken, as a server that loads each target wants.
+
+        Raises:
+            NotFound: a ``stage`` is given, and there is no such model.
+        """
+        backend = self.backend
+        return await PromotionWatch.open(backend.db, backend.types, backend.promotions, name, stage, coalesce=coalesce)
 
     def load(self) -> Load:
         """Start a bulk load, which batches many creates into each transaction.

@@ -6,15 +6,14 @@ import asyncio
 import functools
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, Protocol, Self, TypeVar, overload
 
 from replica.client import AsyncStore, Store
 from replica.metadata.backup import api as backups
 from replica.metadata.bulk_load import Load
 from replica.metadata.delegation import facade
 from replica.metadata.errors import WrongState
-from replica.metadata.model import Change, Kind, Ref
-from replica.metadata.objects.history import Changes
+from replica.metadata.model import Change, Kind, Promotion, Ref
 from replica.metadata.storage.database import PREFIX
 from replica.metadata.storage.keys import Keys
 from replica.metadata.store import AsyncMetadata
@@ -27,6 +26,7 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 R = TypeVar("R")
 T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
 
 ITERATOR_BATCH: Final = 256
 """Items that an iterator fetches from the event loop thread at once."""
@@ -123,6 +123,9 @@ class Metadata:
     purge = _blocking(AsyncMetadata.purge)
     alias = _blocking(AsyncMetadata.alias)
     aliases = _blocking(AsyncMetadata.aliases)
+    set_stage = _blocking(AsyncMetadata.set_stage)
+    promotions = _blocking(AsyncMetadata.promotions)
+    rollback = _blocking(AsyncMetadata.rollback)
     resolve = _blocking(AsyncMetadata.resolve)
     lookup = _blocking(AsyncMetadata.lookup)
     assets = _blocking(AsyncMetadata.assets)
@@ -191,10 +194,17 @@ class Metadata:
         """See `AsyncMetadata.load`: ``with md.load() as load``."""
         return SyncLoad(self)
 
-    def watch(self, type: str | None = None, *, kind: Kind | None = None, revision: int = 0) -> SyncChanges:
+    def watch(self, type: str | None = None, *, kind: Kind | None = None, revision: int = 0) -> SyncChanges[Change]:
         """See `AsyncMetadata.watch`: ``for change in md.watch("Model")``."""
         changes = self.store.call(lambda store: self._inner(store).watch(type, kind=kind, revision=revision))
         return SyncChanges(self.store, changes)
+
+    def watch_promotions(
+        self, name: str, *, stage: str | None = None, coalesce: bool = False
+    ) -> SyncChanges[Promotion]:
+        """See `AsyncMetadata.watch_promotions`: ``for move in md.watch_promotions("classifier@production")``."""
+        watch = self.store.call(lambda store: self._inner(store).watch_promotions(name, stage=stage, coalesce=coalesce))
+        return SyncChanges(self.store, watch)
 
 
 def _blocking_load(method: Callable[Concatenate[Load, P], Awaitable[R]]) -> Callable[Concatenate[SyncLoad, P], R]:
@@ -243,10 +253,19 @@ class SyncLoad:
         self._metadata.store.call(lambda _store: self._started.finish(error))
 
 
-class SyncChanges:
-    """A watch of objects, created by `Metadata.watch`. For one thread at a time."""
+class _Watch(Protocol[T_co]):
+    @property
+    def revision(self) -> int: ...
 
-    def __init__(self, store: Store, changes: Changes) -> None:
+    async def next(self) -> T_co: ...
+
+    def close(self) -> None: ...
+
+
+class SyncChanges(Generic[T]):
+    """A watch, created by `Metadata.watch` or `Metadata.watch_promotions`. For one thread at a time."""
+
+    def __init__(self, store: Store, changes: _Watch[T]) -> None:
         self._store = store
         self._changes = changes
 
@@ -255,10 +274,10 @@ class SyncChanges:
         """See `Changes.revision`."""
         return self._changes.revision
 
-    def next(self, *, timeout_s: float | None = None) -> Change:
+    def next(self, *, timeout_s: float | None = None) -> T:
         """Wait for the next change. Raises `TimeoutError` if there is none within ``timeout_s``."""
 
-        async def wait(_store: AsyncStore) -> Change:
+        async def wait(_store: AsyncStore) -> T:
             async with asyncio.timeout(timeout_s):
                 return await self._changes.next()
 
@@ -267,7 +286,7 @@ class SyncChanges:
     def __iter__(self) -> Self:
         return self
 
-    def __next__(self) -> Change:
+    def __next__(self) -> T:
         return self.next()
 
     def close(self) -> None:

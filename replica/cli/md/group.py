@@ -23,6 +23,7 @@ from replica.cli.md.common import (
 )
 from replica.cli.md.import_export import export_command, import_command
 from replica.cli.md.maintenance import backup, check, relocate, restore, upgrade
+from replica.cli.md.promotions import promotions, rollback, stage
 from replica.cli.md.runs import metrics, runs
 from replica.cli.md.space import delete, gc, prune, purge, usage
 from replica.cli.md.tracking import cancel, download, sync, takeover
@@ -243,7 +244,7 @@ def versions(*, name: str | None, at: int | None, as_json: bool, **connection: A
 @click.option("--since", type=click.IntRange(min=0), default=0, metavar="REVISION", help="From this revision on.")
 @store_options
 def audit(*, ref: str | None, since: int, as_json: bool, **connection: Any) -> None:
-    """Print the audit log in commit order, for one object or for all."""
+    """Print the audit log in commit order, for one object or for all. A line ends with the aliases and stages moved."""
     with open_metadata(as_json=as_json, **connection) as metadata:
         identity = None if ref is None else metadata.lookup(ref).id
         for each in metadata.audit(identity, since=since):
@@ -251,7 +252,7 @@ def audit(*, ref: str | None, since: int, as_json: bool, **connection: Any) -> N
                 click.echo(json_text(to_builtins(each)))
             else:
                 objects = " ".join(map(str, each.objects))
-                fields = (str(each.revision), time_text(each.time_ms), each.actor, each.action, objects)
+                fields = (str(each.revision), time_text(each.time_ms), each.actor, each.action, objects, *each.promoted)
                 click.echo("\t".join(map(printable, fields)))
 
 
@@ -309,6 +310,9 @@ for command in (
     metrics,
     tag,
     alias,
+    stage,
+    promotions,
+    rollback,
     publish,
     archive,
     delete,

@@ -21,6 +21,9 @@ from replica.metadata.storage.keys import EdgeCode
 
 PER_PAGE: Final = 50
 
+MOVES_MAX: Final = 3200
+"""Moves that the page of a history shows at most."""
+
 METRICS_MAX: Final = 4
 """Metrics of the producing runs that the table of versions shows."""
 
@@ -97,6 +100,25 @@ async def _render_model(request: Request, name: str) -> Response:
         skipped=skipped,
         total=len(versions),
         per_page=PER_PAGE,
+        revision=revision,
+    )
+
+
+async def promotions(request: Request) -> Response:
+    """List the moves of an alias, of a stage, or of all those of a model, newest first."""
+    metadata: AsyncMetadata = request.state.visitor.metadata
+    name, stage = request.query_params.get("name", ""), request.query_params.get("stage") or None
+    limit, revision = min(integer_param(request, "limit", 0) or PER_PAGE, MOVES_MAX), await metadata.revision()
+    moves = await metadata.promotions(name, stage=stage, limit=limit + 1, at=revision)
+    last = {(move.name, move.stage): move for move in reversed(moves)}
+    return render_page(
+        request,
+        "promotions.html",
+        title=f"History of {name}/{stage}" if stage else f"History of {name}",
+        name=name,
+        stage=stage,
+        rows=[(move, move is last[move.name, move.stage]) for move in moves[:limit]],
+        more=4 * limit if limit < min(len(moves), MOVES_MAX) else 0,
         revision=revision,
     )
 

@@ -7,7 +7,9 @@ from collections.abc import Iterable, Sequence
 from types import EllipsisType
 from typing import Final
 
+from replica.client import KeyValue
 from replica.metadata.arguments import as_text, as_tuple, id_of, needs_lookup
+from replica.metadata.assets.promotion_log import PromotionLog
 from replica.metadata.assets.references import LATEST, Resolver
 from replica.metadata.assets.versions import AssetStore, validate_asset_name
 from replica.metadata.errors import AliasMoved, InvalidValue, NotFound, WrongState
@@ -25,9 +27,9 @@ _logger: Final = logging.getLogger("synod.tracking")
 class AliasStore:
     """Reads and moves aliases."""
 
-    def __init__(self, db: Database, assets: AssetStore, resolver: Resolver) -> None:
+    def __init__(self, db: Database, assets: AssetStore, resolver: Resolver, log: PromotionLog) -> None:
         self._db, self._keys = db, db.keys
-        self._assets, self._resolver = assets, resolver
+        self._assets, self._resolver, self._log = assets, resolver, log
 
     async def alias(self, alias: str, ref: Ref | str | None, *, if_current: Ref | EllipsisType | None = ...) -> None:
         """Atomically point an alias at an artifact, or remove it if ``ref`` is None.
@@ -43,6 +45,7 @@ class AliasStore:
             WrongState: the artifact is purged or a draft.
         """
         name, inputs = validate_alias(alias).rpartition("@")[0], [self._keys.alias(alias)]
+        inputs += [self._keys.asset_name(name)] if name else []
         if ref is not None and not needs_lookup(ref):
             inputs.append(self._keys.object(id_of(ref)))
 
@@ -95,8 +98,27 @@ class AliasStore:
             raise WrongState(f"{target.label} is {target.state}")
         return target
 
-    async def write_alias(self, txn: TransactionBuilder, alias: str, target: int | None) -> None:
-        """Move or remove an alias, together with the back reference at its target."""
+    async def write_alias(
+        self, txn: TransactionBuilder, alias: str, target: int | None, *, asset: int = 0, is_rollback: bool = False
+    ) -> None:
+        """Move or remove an alias, and record that. ``asset`` spares a read if the caller knows the alias's asset."""
+        item = await txn.get(self._keys.alias(alias))
+        if target == (None if item is None else int(item.value)):
+            return
+        if not asset and (name := alias.rpartition("@")[0]) and (owner := await txn.get(self._keys.asset_name(name))):
+            asset = int(owner.value)
+        self._log.record_alias(
+            txn, asset, alias, await self._write(txn, alias, target), target, is_rollback=is_rollback
+        )
+
+    async def write_rename(self, txn: TransactionBuilder, asset: int, alias: str, new_alias: str | None) -> None:
+        """Rename an alias with its asset, or remove it with its asset, whose history goes too."""
+        if (item := await self._write(txn, alias, None)) is not None and new_alias is not None:
+            await self._write(txn, new_alias, int(item.value))
+            self._log.record_alias(txn, asset, new_alias, item, int(item.value))
+
+    async def _write(self, txn: TransactionBuilder, alias: str, target: int | None) -> KeyValue | None:
+        """Write an alias with the back reference at its target, and return the item that it replaces."""
         key = self._keys.alias(alias)
         if (item := await txn.get(key)) is not None:
             txn.delete(self._keys.alias_at(int(item.value), alias))
@@ -107,6 +129,8 @@ class AliasStore:
             txn.put(key, b"%d" % target)
             txn.put(self._keys.alias_at(target, alias), alias.encode())
             txn.touched[target] = None
+        txn.promoted[alias] = None
+        return item
 
     async def aliases(self, ref: Ref | None = None, *, at: int | None = None) -> dict[str, int]:
         """Return all aliases, or those of one artifact, with the ids of their targets."""

@@ -16,16 +16,18 @@ import msgspec
 
 from replica.metadata.arguments import id_of, one_of
 from replica.metadata.assets.aliases import AliasStore
+from replica.metadata.assets.promotion_log import PromotionLog, StageMove
 from replica.metadata.assets.renaming import RETIRED, AssetRenamer
-from replica.metadata.assets.stages import ACTIVE_STAGES, ARCHIVED_STAGE, STAGES, StageListing, VersionStage
+from replica.metadata.assets.stages import ACTIVE_STAGES, ARCHIVED_STAGE, STAGES, StageListing, VersionStage, stage_of
 from replica.metadata.assets.versions import AssetStore
-from replica.metadata.errors import InvalidValue, NotFound, referenced
+from replica.metadata.errors import InvalidValue, NotFound, WrongState, referenced
 from replica.metadata.model import (
     ARCHIVED,
     FILE_TYPE,
     MODEL_STAGE_TAG,
     MODEL_TYPE,
     PUBLISHED,
+    PURGED,
     REGISTERED_MODEL_TYPE,
     Artifact,
     Asset,
@@ -45,6 +47,9 @@ from replica.metadata.storage.listing_cache import ListingCache
 from replica.metadata.storage.transaction import TransactionBuilder
 
 R = TypeVar("R")
+
+DELETED_STAGE: Final = "Deleted"
+"""Where the history says that a deleted version went."""
 
 ARCHIVED_PER_TRANSACTION: Final = 24
 ALIASES_PER_TRANSACTION: Final = 48
@@ -73,10 +78,11 @@ class ModelStore:
         assets: AssetStore,
         aliases: AliasStore,
         renamer: AssetRenamer,
+        log: PromotionLog,
     ) -> None:
         self._db, self._keys = db, db.keys
         self._types, self._reader, self._writer, self._tags = types, reader, writer, tags
-        self._assets, self._aliases, self._renamer = assets, aliases, renamer
+        self._assets, self._aliases, self._renamer, self._log = assets, aliases, renamer, log
         self._stages = ListingCache[VersionStage]()
 
     async def find(self, name: str, revision: int) -> Asset | None:
@@ -112,23 +118,37 @@ class ModelStore:
         """Return the number and the stage of a model's versions, by id."""
         return await self._stages.read(StageListing(self._db, self._reader, asset), revision) if asset.last_id else {}
 
-    async def set_stage(self, ref: Ref, stage: str) -> None:
-        """Move a version of a model to a stage."""
-        one_of(stage, "a stage", STAGES)
+    async def set_stage(self, ref: Ref, stage: str, *, archive_others: bool = False) -> Artifact:
+        """Move a version of a model to the stage ``"None"``, ``"Staging"``, ``"Production"`` or ``"Archived"``.
 
-        async def build(txn: TransactionBuilder) -> None:
-            version = await self._assets.read_artifact(txn, id_of(ref))
+        Args:
+            archive_others: archive the model's other versions in that stage, which is ``Staging`` or ``Production``.
+
+        Raises:
+            InvalidValue: it is not a published or archived version of a model.
+        """
+        identity = id_of(ref)
+        one_of(stage, "a stage", ACTIVE_STAGES if archive_others else STAGES)
+
+        async def build(txn: TransactionBuilder) -> bool:
+            version = await self._assets.read_artifact(txn, identity)
             asset = await self.find(asset_name_of(version), txn.revision)
             if asset is None or asset.id != version.asset or version.state not in {PUBLISHED, ARCHIVED}:
                 raise InvalidValue(f"{version.label} is not a published or archived version of a model")
-            await self.write_transition(txn, asset, version, stage, archive_others=False)
+            return await self.write_transition(txn, asset, version, stage, archive_others=archive_others)
 
-        await self.transact("transition model version", build)
+        while await self.transact("transition model version", build):
+            pass
+        return (await self._assets.artifacts([identity], self._db.newest_revision))[0]
+
+    async def define_types(self) -> None:
+        """Define the types of models and their versions on first use."""
+        await self._types.define_built_in(REGISTERED_MODEL_TYPE)
+        await self._types.define_built_in(MODEL_TYPE)
 
     async def transact(self, action: str, build: Callable[[TransactionBuilder], Awaitable[R]]) -> R:
         """Commit a change of the registry. A pending rename is finished first, because its old names are in the way."""
-        await self._types.define_built_in(REGISTERED_MODEL_TYPE)
-        await self._types.define_built_in(MODEL_TYPE)
+        await self.define_types()
 
         async def build_unless_renaming(txn: TransactionBuilder) -> tuple[R] | None:
             return None if await txn.get_prefix(self._keys.renamings) else (await build(txn),)
@@ -184,21 +204,31 @@ class ModelStore:
         """Move a version to a stage, and optionally archive the others there. Returns True if more are left."""
         time_ms, stages = now_ms(), await self.stages(asset, txn.revision) if archive_others else {}
         others = [other for other, entry in stages.items() if entry.stage == stage and other != version.id]
-        for other in await self._assets.artifacts(others[:ARCHIVED_PER_TRANSACTION], txn.revision):
-            txn.require_unchanged(self._keys.object(other.id), other.revision)
-            await self.write_stage(txn, other, ARCHIVED_STAGE, time_ms)
-        await self.write_stage(txn, version, stage, time_ms)
+        archived = dict.fromkeys(others[:ARCHIVED_PER_TRANSACTION], ARCHIVED_STAGE)
+        await self.write_stages(txn, archived | {version.id: stage}, time_ms)
         # Every transition writes the model's context, so two of them conflict.
         await self.touch(txn, asset, time_ms)
         return len(others) > ARCHIVED_PER_TRANSACTION
 
-    async def write_stage(self, txn: TransactionBuilder, version: Artifact, stage: str, time_ms: int) -> None:
-        """Set the stage of a version."""
-        before = decode_tag(await txn.get(self._keys.tag(version.id, MODEL_STAGE_TAG)))
-        if before != (after := stage if stage in ACTIVE_STAGES else None):
-            self._tags.write_tag(txn, version.id, MODEL_STAGE_TAG, before, after)
-        state = ARCHIVED if stage == ARCHIVED_STAGE else PUBLISHED
-        await self._assets.rewrite(txn, version, state=state, update_time_ms=time_ms)
+    async def write_stages(
+        self, txn: TransactionBuilder, stages: Mapping[int, str], time_ms: int, *, rolled_back: str = ""
+    ) -> None:
+        """Read versions of one model by their ids, and set their stages."""
+        await txn.prefetch(
+            key for each in stages for key in (self._keys.object(each), self._keys.tag(each, MODEL_STAGE_TAG))
+        )
+        moves = []
+        for identity, stage in stages.items():
+            version = await self._assets.read_artifact(txn, identity)
+            before = decode_tag(await txn.get(self._keys.tag(identity, MODEL_STAGE_TAG)))
+            if version.state == PURGED:
+                raise WrongState(f"{version.label} is {PURGED}")
+            if before != (after := stage if stage in ACTIVE_STAGES else None):
+                self._tags.write_tag(txn, identity, MODEL_STAGE_TAG, before, after)
+            state = ARCHIVED if stage == ARCHIVED_STAGE else PUBLISHED
+            await self._assets.rewrite(txn, version, state=state, update_time_ms=time_ms)
+            moves.append(StageMove(version, stage_of(version, before), stage))
+        await self._log.record_stages(txn, moves, rolled_back)
 
     async def write_deletion(self, txn: TransactionBuilder, asset: Asset, version: Artifact) -> bool:
         """Remove a version's aliases and purge it. Returns True if aliases are left. Raises `Referenced`."""
@@ -208,6 +238,8 @@ class ModelStore:
         for item in aliases[:ALIASES_PER_TRANSACTION]:
             await self._aliases.write_alias(txn, item.value.decode(), None)
         if len(aliases) <= ALIASES_PER_TRANSACTION:
+            stage = stage_of(version, decode_tag(await txn.get(self._keys.tag(version.id, MODEL_STAGE_TAG))))
+            await self._log.record_stages(txn, [StageMove(version, stage, DELETED_STAGE)])
             await self._assets.write_purge(txn, version)
             await self.touch(txn, asset, now_ms())
         return len(aliases) > ALIASES_PER_TRANSACTION
@@ -225,7 +257,7 @@ class ModelStore:
             asset = await self._assets.ensure_asset(txn, "model", name, serial)
             created = await self._assets.add_version(txn, asset, properties=properties, **fields)
             for alias in aliases:
-                await self._aliases.write_alias(txn, alias, created.id)
+                await self._aliases.write_alias(txn, alias, created.id, asset=asset.id)
         if (path := parse_path(created.uri)) is not None and path.kind == "upload":
             await self._writer.files.register(txn, created.uri, properties)
         await self._writer.link_outputs(txn, run, {created.id: "file" if aliases is None else "model"})

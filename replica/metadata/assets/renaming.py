@@ -3,7 +3,8 @@
 The names of versions and aliases contain the asset's name, and there may be more of them than fit one transaction. The
 first transaction renames the asset and writes a marker; the following ones rename the rest, and the last removes the
 marker. If the process dies, the next rename or `AsyncMetadata.reap` finishes. A *retired* asset is renamed
-``NAME~deleted-ID`` and its versions are purged, which frees its name and preserves lineage.
+``NAME~deleted-ID`` and its versions are purged, which frees its name and preserves lineage. The history of its aliases
+and stages is deleted.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ import msgspec
 from replica.client.ranges import successor
 from replica.kv.operations import prefix_end
 from replica.metadata.assets.aliases import AliasStore
+from replica.metadata.assets.promotion_log import PromotionLog
 from replica.metadata.assets.versions import AssetStore
 from replica.metadata.errors import AlreadyExists
 from replica.metadata.model import ARCHIVED, PURGED, Asset
@@ -47,10 +49,11 @@ class _Progress(msgspec.Struct, frozen=True):
 class AssetRenamer:
     """Renames and retires assets."""
 
-    def __init__(self, db: Database, assets: AssetStore, aliases: AliasStore) -> None:
+    def __init__(self, db: Database, assets: AssetStore, aliases: AliasStore, log: PromotionLog) -> None:
         self._db, self._keys = db, db.keys
         self._assets = assets
         self._aliases = aliases
+        self._log = log
 
     async def rename(self, txn: TransactionBuilder, asset: Asset, name: str) -> Asset:
         """Add a rename to a transaction that has read the asset. Call `finish` before and after the transaction.
@@ -88,10 +91,9 @@ class AssetRenamer:
         """Rename the next aliases and versions, and write or remove the marker."""
         retired = RETIRED.search(asset.name) is not None
         aliases = list((await self._aliases.aliases_of(asset.id, progress.old_name, txn.revision)).items())
-        for word, target in aliases[:ALIASES_PER_STEP]:
-            await self._aliases.write_alias(txn, f"{progress.old_name}@{word}", None)
-            if not retired:
-                await self._aliases.write_alias(txn, f"{asset.name}@{word}", target)
+        for word, _ in aliases[:ALIASES_PER_STEP]:
+            new_alias = None if retired else f"{asset.name}@{word}"
+            await self._aliases.write_rename(txn, asset.id, f"{progress.old_name}@{word}", new_alias)
         # A version can be purged only once its aliases are gone.
         done = False
         if not (retired and aliases):
@@ -104,7 +106,7 @@ class AssetRenamer:
                 await self._rename_version(txn, asset, int(item.value), purge=retired)
                 progress = msgspec.structs.replace(progress, after=item.key)
             done = len(aliases) <= ALIASES_PER_STEP and (not page or int(page[-1].value) == asset.last_id)
-        if done:
+        if done and (not retired or await self._log.write_deletion(txn, asset.id)):
             txn.delete(self._keys.renaming(asset.id))
         else:
             txn.put(self._keys.renaming(asset.id), encode(progress))

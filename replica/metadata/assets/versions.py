@@ -20,6 +20,8 @@ import msgspec
 from replica.client import KeyValue
 from replica.kv.operations import prefix_end
 from replica.metadata.arguments import as_tuple, id_of, one_of
+from replica.metadata.assets.promotion_log import PromotionLog, StageMove
+from replica.metadata.assets.stages import stage_of
 from replica.metadata.errors import InvalidValue, NotFound, WrongState, referenced
 from replica.metadata.model import (
     ARCHIVED,
@@ -27,6 +29,8 @@ from replica.metadata.model import (
     DRAFT,
     FIRST_VERSION,
     LIVE,
+    MODEL_STAGE_TAG,
+    MODEL_TYPE,
     NAME_BYTES_MAX,
     PUBLISHED,
     PURGED,
@@ -42,6 +46,7 @@ from replica.metadata.model import (
     now_ms,
 )
 from replica.metadata.objects.reader import ObjectReader
+from replica.metadata.objects.tags import decode_tag
 from replica.metadata.objects.types import TypeCatalog
 from replica.metadata.objects.writer import ObjectWriter, new_object
 from replica.metadata.storage.codec import decode_object, encode
@@ -58,11 +63,14 @@ _assets = msgspec.msgpack.Decoder(Asset)
 class AssetStore:
     """Manages assets and their versions."""
 
-    def __init__(self, db: Database, types: TypeCatalog, reader: ObjectReader, writer: ObjectWriter) -> None:
+    def __init__(
+        self, db: Database, types: TypeCatalog, reader: ObjectReader, writer: ObjectWriter, log: PromotionLog
+    ) -> None:
         self._db, self._keys = db, db.keys
         self._types = types
         self._reader = reader
         self._writer = writer
+        self._log = log
 
     async def create_draft(
         self, kind: AssetKind, name: str, of: Iterable[Ref], *, register: bool = False, **fields: Any
@@ -143,9 +151,14 @@ class AssetStore:
             if before.state not in allowed:
                 raise WrongState(f"{before.label} is {before.state}, not {' or '.join(allowed)}")
             state = ARCHIVED if before.state != ARCHIVED else PUBLISHED if before.asset else LIVE
-            return await self.rewrite(txn, before, state=state)
+            after = await self.rewrite(txn, before, state=state)
+            if before.type == MODEL_TYPE and before.version:
+                tag = decode_tag(await txn.get(self._keys.tag(identity, MODEL_STAGE_TAG)))
+                await self._log.record_stages(txn, [StageMove(before, stage_of(before, tag), stage_of(after, tag))])
+            return after
 
-        return await self._db.transact(action, build, prefetch=[self._keys.object(identity)])
+        inputs = [self._keys.object(identity), self._keys.tag(identity, MODEL_STAGE_TAG)]
+        return await self._db.transact(action, build, prefetch=inputs)
 
     async def purge_record(self, ref: Ref) -> tuple[Artifact, Artifact]:
         """`AsyncMetadata.purge` without the removal of files. Returns the artifact before and after."""

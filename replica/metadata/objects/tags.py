@@ -6,7 +6,7 @@ key, so writers of different tags do not conflict.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final
 
 import msgspec
@@ -14,7 +14,7 @@ import msgspec
 from replica.client import KeyValue
 from replica.metadata.arguments import as_dict, as_text, id_of
 from replica.metadata.errors import InvalidValue
-from replica.metadata.model import NAME_BYTES_MAX, Ref
+from replica.metadata.model import MODEL_STAGE_TAG, NAME_BYTES_MAX, Ref
 from replica.metadata.storage.codec import encode
 from replica.metadata.storage.database import Database
 from replica.metadata.storage.keys import validate_text
@@ -37,10 +37,13 @@ decode_tag_pair: Final = _tags.decode
 
 
 class TagStore:
-    """Reads and writes tags."""
+    """Reads and writes tags. ``on_stage`` adds to each transaction of `tag` that changes the tag of a model's stage."""
 
-    def __init__(self, db: Database) -> None:
+    def __init__(
+        self, db: Database, on_stage: Callable[[TransactionBuilder, int, str | None, str | None], Awaitable[None]]
+    ) -> None:
         self._db, self._keys = db, db.keys
+        self._on_stage = on_stage
 
     async def tag(self, ref: Ref, tags: Mapping[str, str | None]) -> None:
         """Set tags of an object in any state. None removes a tag, and tags that are not given stay.
@@ -59,6 +62,8 @@ class TagStore:
                 if before != value:
                     self.write_tag(txn, identity, name, before, value)
                     txn.touched[identity] = None
+                    if name == MODEL_STAGE_TAG:
+                        await self._on_stage(txn, identity, before, value)
 
         await self._db.transact("tag", build, prefetch=[self._keys.tag(identity, name) for name in wanted])
 

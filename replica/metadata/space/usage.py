@@ -73,7 +73,7 @@ class _Tally:
             "file records": (keys.registrations, keys.references, keys.releases),
             "traces": (keys.traces, keys.trace_ids, keys.trace_links, keys.trace_root, keys.trace_terms),
             "audit": (keys.audit,),
-            "history": (keys.past_states,),
+            "history": (keys.past_states, keys.promotions),
             "tombstones": (keys.tombstones, keys.condemnations),
         }
         self._keys, self._categories = keys, {family: name for name, some in categories.items() for family in some}

@@ -11,7 +11,7 @@ import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
-from typing import Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 import msgspec
 
@@ -437,7 +437,7 @@ class _Call(Generic[R]):
         return self._outcome(next((got.item for got in response.results if isinstance(got, Got)), None))
 
     async def _prepare(self, txn: TransactionBuilder) -> R:
-        db = self._db
+        db, txn.action = self._db, self._action or ""
         if txn.reading:
             await txn.prefetch((db.keys.layout, *self._prefetch))
             db.observe(txn.revision)
@@ -461,8 +461,10 @@ class _Call(Generic[R]):
         return self._marker
 
     def _record(self, txn: TransactionBuilder, attempt: int) -> bytes:
-        action, actor, objects = self._action or "", self._db.actor, tuple(txn.touched)
-        return encode(AuditRecord(action=action, actor=actor, objects=objects, time_ms=now_ms(), attempt=attempt))
+        changed: dict[str, Any] = {"objects": tuple(txn.touched), "promoted": tuple(txn.promoted)}
+        return encode(
+            AuditRecord(action=txn.action, actor=self._db.actor, time_ms=now_ms(), attempt=attempt, **changed)
+        )
 
     async def _earlier_outcome(self) -> tuple[R, int] | None:
         """Check with a linearizable read whether an attempt whose response was lost has committed."""

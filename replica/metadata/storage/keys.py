@@ -132,6 +132,7 @@ class Keys:
         self.renamings = content + b"l/"
         self.drafts = content + b"d/"
         self.aliases = content + b"s/"
+        self.promotions = content + b"A/"
         self.tombstones = content + b"z/"
         self.running = content + b"q/"
         self.liveness = content + b"r/"
@@ -267,6 +268,18 @@ class Keys:
         """Prefixes that cover the aliases that start with a text, and all aliases that are hashed."""
         return [self.aliases + b"=" + text.encode()[:PLAIN_BYTES_MAX], self.aliases + b"#"]
 
+    def promotions_of(self, asset: int) -> bytes:
+        """The prefix of the histories of an asset's aliases and stages. Those of other aliases are under asset 0."""
+        return self.promotions + hexadecimal(asset) + b"/"
+
+    def promotion_history(self, asset: int, name: str, *, is_stage: bool) -> bytes:
+        """The prefix of the moves of one alias or stage."""
+        return self.promotions_of(asset) + (b"s" if is_stage else b"a") + encode_text(name) + b"\x00"
+
+    def promotion(self, history: bytes, hint: int) -> bytes:
+        """One move; ``hint`` is the revision that its transaction read."""
+        return history + hexadecimal(hint)
+
     def tombstone(self, identity: int) -> bytes:
         """Marks an object as purged."""
         return self.tombstones + hexadecimal(identity)
@@ -400,6 +413,10 @@ class Keys:
         """An entry of such an index. Each writer has its own entries, so it never removes another's."""
         begin = self.value_index(type_number(owner), field)
         return begin + encode_value(value) + hexadecimal(owner) + hexadecimal(writer)
+
+    def tagged_with(self, number: int, name: str, value: str) -> bytes:
+        """The prefix of the index entries of a type's objects that have a tag with this value."""
+        return self.value_index(number, f"tag:{name}") + encode_value(value)
 
     def origin(self, source: str, identity: str) -> bytes:
         """Maps an object's id in the source of an import to its id here."""

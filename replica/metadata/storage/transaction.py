@@ -61,6 +61,10 @@ class TransactionBuilder:
         self.read_set = ReadSet()
         self.touched: dict[int, None] = {}
         """The objects that it creates or changes, for the audit record."""
+        self.promoted: dict[str, None] = {}
+        """The aliases and stages that it moves, for the audit record."""
+        self.action = ""
+        """The action in the audit record."""
         self.created: set[int] = set()
         """The objects that it creates."""
         self._conditions: dict[Condition, None] = {}
@@ -106,9 +110,12 @@ class TransactionBuilder:
         if not self.revision:
             await self.prefetch((prefix,))  # chooses the revision
         items = await self._store.range(prefix, revision=self.revision).all()
-        first, last = prefix, prefix_end(prefix)
-        self._conditions[Unchanged(first, last, self.revision)] = None
+        self.require_prefix_unchanged(prefix)
         return items
+
+    def require_prefix_unchanged(self, prefix: bytes) -> None:
+        """Require that no key with a prefix is written after this attempt's revision, which must have been chosen."""
+        self._conditions[Unchanged(prefix, prefix_end(prefix), self.revision)] = None
 
     def require_unchanged(self, key: bytes, revision: int) -> None:
         """Require that a key was last modified at ``revision``, or for 0 that it is absent."""
@@ -149,7 +156,10 @@ class TransactionBuilder:
         self._writes[key] = Delete(key)
 
     def delete_prefix(self, prefix: bytes) -> None:
-        self._deleted_ranges.append(DeleteRange(prefix, prefix_end(prefix)))
+        self.delete_range(prefix, prefix_end(prefix))
+
+    def delete_range(self, first: bytes, last: bytes) -> None:
+        self._deleted_ranges.append(DeleteRange(first, last))
 
     def writes_under(self, prefix: bytes) -> list[Put | Delete]:
         """Return the puts and deletions of the keys with a prefix."""

@@ -1,23 +1,25 @@
-"""The top-level functions of `synod`: `start_run`, `runs`, `set_alias`, `download` and `connect`."""
+"""The top-level functions of `synod`, such as `start_run`, `runs`, `set_alias`, `download` and `connect`."""
 
 from __future__ import annotations
 
 import atexit
 import os
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Generator, Iterable, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Unpack
+from types import EllipsisType
+from typing import TYPE_CHECKING, Any, TypeVar, Unpack
 
 from replica.client import AsyncStore, Store
 from replica.client.options import OptionFields, Options, make_options
 from replica.client.port import scheme_of
 from replica.metadata.arguments import as_text, path_to_text, run_id_of
+from replica.metadata.assets.promotions import PROMOTIONS_MAX
 from replica.metadata.backend import Backend
 from replica.metadata.errors import InvalidValue, NotFound, RunLost
 from replica.metadata.lifecycle.attempts import KEY_TAG, external_id_for
 from replica.metadata.lifecycle.records import Attempt
 from replica.metadata.metrics.points import validate_step
-from replica.metadata.model import RUN_TYPE, Artifact, Ref, now_ms
+from replica.metadata.model import RUN_TYPE, Artifact, Promotion, Ref, now_ms
 from replica.metadata.objects.tags import validate_tags
 from replica.metadata.properties import validate_name
 from replica.metadata.storage.database import PREFIX
@@ -40,6 +42,8 @@ from replica.passwords import environment_token
 
 if TYPE_CHECKING:
     import pandas as pd
+
+R = TypeVar("R")
 
 
 def connect(url: str | None = None, **options: Unpack[OptionFields]) -> Store:
@@ -78,7 +82,7 @@ def _own_options() -> Options:
     return make_options(_options({"drain_s": 0.0}))
 
 
-def _with_connection(endpoints: str | None, work: Callable[[Store], Artifact]) -> Artifact:
+def _with_connection(endpoints: str | None, work: Callable[[Store], R]) -> R:
     return CONNECTIONS.call(_url(endpoints), _own_options(), work)
 
 
@@ -273,6 +277,48 @@ def set_alias(
         endpoints,
         lambda store: store.call(lambda inner: Backend(inner, prefix=prefix).aliases.set_alias(alias, version)),
     )
+
+
+def promotions(
+    name: str,
+    *,
+    stage: str | None = None,
+    limit: int = PROMOTIONS_MAX,
+    endpoints: str | None = None,
+    prefix: str = PREFIX,
+) -> list[Promotion]:
+    """Return the moves of an alias, of a model's ``stage``, or all of a model's. See `AsyncMetadata.promotions`."""
+    return _with_connection(
+        endpoints, lambda store: Metadata(store, prefix=prefix).promotions(name, stage=stage, limit=limit)
+    )
+
+
+def rollback(
+    name: str,
+    *,
+    stage: str | None = None,
+    if_current: Ref | EllipsisType | None = ...,
+    endpoints: str | None = None,
+    prefix: str = PREFIX,
+) -> Promotion:
+    """Undo the last move of an alias or a stage. See `AsyncMetadata.rollback`."""
+    return _with_connection(
+        endpoints, lambda store: Metadata(store, prefix=prefix).rollback(name, stage=stage, if_current=if_current)
+    )
+
+
+def watch_promotions(
+    name: str, *, stage: str | None = None, coalesce: bool = False, endpoints: str | None = None, prefix: str = PREFIX
+) -> Generator[Promotion, None, None]:
+    """Yield the last move of an alias or a stage, then wait for each next. See `AsyncMetadata.watch_promotions`.
+
+    It has a connection of its own, from the first iteration until the generator is closed.
+    """
+    with (
+        Store(_url(endpoints), _own_options()) as store,
+        Metadata(store, prefix=prefix).watch_promotions(name, stage=stage, coalesce=coalesce) as moves,
+    ):
+        yield from moves
 
 
 def find_artifact(metadata: Metadata, ref: str | Ref, name: str | None) -> Artifact:

@@ -16,11 +16,16 @@ from typing import Any, Final
 import msgspec
 
 from replica.client.errors import NotCommitted, TooLarge
+from replica.metadata.assets.promotion_log import StageMove
+from replica.metadata.assets.stages import NO_STAGE
 from replica.metadata.assets.versions import next_version
 from replica.metadata.errors import AliasMoved, AlreadyExists, InvalidValue, NotFound, WrongState
 from replica.metadata.model import (
     CANCELED,
     DRAFT,
+    MODEL_STAGE_TAG,
+    MODEL_TYPE,
+    PUBLISHED,
     PURGED,
     REGISTERED_MODEL_TYPE,
     RESERVED,
@@ -297,6 +302,7 @@ class _Importer:
         async def build(txn: TransactionBuilder) -> dict[str, int]:
             created: dict[str, int] = {}
             assets: dict[str, Asset] = {}
+            staged: dict[str, list[StageMove]] = {}
             if txn.reading:
                 await txn.prefetch(self._origin_key(record.id) for record in fresh)
             for record in fresh:
@@ -304,8 +310,14 @@ class _Importer:
                 earlier = await txn.get(origin_key) if txn.reading else None
                 taken = origin_key if earlier is None else metadata.keys.object(int(earlier.value))
                 await txn.require_absent(taken, _concurrent_import)
-                created[record.id] = await self._create(txn, record, serials[record.id], assets)
-                txn.put(origin_key, b"%d" % created[record.id])
+                new = await self._create(txn, record, serials[record.id], assets)
+                created[record.id] = new.id
+                txn.put(origin_key, b"%d" % new.id)
+                stage = dict(itertools.islice(record.tags.items(), _TAGS_WITH_OBJECT)).get(MODEL_STAGE_TAG)
+                if stage and isinstance(new, Artifact) and (new.type, new.state) == (MODEL_TYPE, PUBLISHED):
+                    staged.setdefault(record.asset, []).append(StageMove(new, NO_STAGE, stage))
+            for moves in staged.values():
+                await metadata.backend.promotion_log.record_stages(txn, moves)
             for asset in assets.values():
                 txn.put(metadata.keys.asset(asset.id), encode(msgspec.structs.replace(asset, revision=0)))
             return created
@@ -325,7 +337,7 @@ class _Importer:
 
     async def _create(
         self, txn: TransactionBuilder, record: ObjectRecord, serials: tuple[int, int], assets: dict[str, Asset]
-    ) -> int:
+    ) -> AnyObject:
         metadata = self._metadata
         typedef = await metadata.backend.types.type_in(txn, record.kind, record.type)
         name, more = record.name, dict[str, Any]()
@@ -364,7 +376,7 @@ class _Importer:
             metadata.backend.tags.write_tag(txn, created.id, tag, None, value)
         if isinstance(created, Artifact) and created.state == PURGED:
             txn.put(metadata.keys.tombstone(created.id))
-        return created.id
+        return created
 
     async def _ensure_model(self, txn: TransactionBuilder, name: str, serial: int, assets: dict[str, Asset]) -> None:
         with suppress(InvalidValue):  # an asset of another kind has the name, and the versions are renamed

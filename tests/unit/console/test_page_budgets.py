@@ -24,6 +24,7 @@ PAGES = {
     "/experiments.csv": (16, ""),
     "/models": (17, ""),
     "/models/{name:path}": (28, "/models/m"),
+    "/promotions": (30, "/promotions?name=m"),
     "/versions": (5, ""),
     "/versions/{name:path}": (19, "/versions/m"),
     "/lineage/{id:int}": (6, "/lineage/{model}"),

@@ -85,7 +85,7 @@ class RegisteredModelStore:
             asset, version = await self._reader.find_version(name, number, txn.revision)
             txn.require_unchanged(self._keys.asset(asset.id), asset.revision)
             txn.require_unchanged(self._keys.object(version.id), version.revision)
-            await self._backend.aliases.write_alias(txn, native, version.id)
+            await self._backend.aliases.write_alias(txn, native, version.id, asset=asset.id)
 
         await self._models.transact("alias", build)
 
@@ -94,8 +94,8 @@ class RegisteredModelStore:
         native = mapping.validate_alias(name, alias)
 
         async def build(txn: TransactionBuilder) -> None:
-            await self.read_for_update(txn, name)
-            await self._backend.aliases.write_alias(txn, native, None)
+            asset = await self.read_for_update(txn, name)
+            await self._backend.aliases.write_alias(txn, native, None, asset=asset.id)
 
         await self._models.transact("alias", build)
 

@@ -19,7 +19,6 @@ from replica.metadata.mlflow.models import mapping
 from replica.metadata.model import (
     DESCRIPTION_TAG,
     MODEL_STAGE_TAG,
-    MODEL_TYPE,
     PURGED,
     REGISTERED_MODEL_TYPE,
     AnyObject,
@@ -76,8 +75,7 @@ class RegistryImporter:
             else:
                 new.setdefault(row["creation_time"], []).append(row)
         if known or new:
-            await self._backend.types.define_built_in(REGISTERED_MODEL_TYPE)
-            await self._backend.types.define_built_in(MODEL_TYPE)
+            await self._backend.models.define_types()
             await self._backend.renamer.finish()
         async for merge in self._baselines.imported("registered_models"):
             if not isinstance(here := await job.stored(int(merge.identity)), Context):

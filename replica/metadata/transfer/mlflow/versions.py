@@ -131,9 +131,7 @@ class VersionImporter:
             time_ms = max(time_ms, here.update_time_ms)
 
         async def build(txn: TransactionBuilder) -> None:
-            version = await self._backend.writer.read_for_update(txn, here.id)
-            assert isinstance(version, Artifact)
-            await self._backend.models.write_stage(txn, version, stage, time_ms)
+            await self._backend.models.write_stages(txn, {here.id: stage}, time_ms)
 
         if "current_stage" in changes:
             await self._backend.db.transact("import", build, reading=True)

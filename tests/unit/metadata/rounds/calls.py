@@ -79,6 +79,12 @@ class Scene:
         return f"{self.name}@best"
 
     @given
+    def moved(self):
+        """An alias that has been moved once."""
+        self.other.alias(self.alias, self.other.publish(self.other.draft("model", self.name)))
+        return self.alias
+
+    @given
     def archived(self):
         return self.other.archive(self.data)
 
@@ -151,6 +157,8 @@ READS = {
     "members_of": Call(1, 3, 3, lambda s: list(s.md.members_of(s.trained and s.project))),
     "tags": Call(1, 2, 2, lambda s: s.md.tags(s.data)),
     "aliases": Call(1, 3, 4, lambda s: s.alias and s.md.aliases()),
+    "promotions": Call(1, 4, 7, lambda s: s.md.promotions(s.moved)),
+    "watch_promotions": Call(1, 4, 5, lambda s: s.md.watch_promotions(s.alias).close()),
     "resolve": Call(1, 2, 2, lambda s: s.md.resolve(s.alias)),
     "lookup": Call(1, 6, 6, lambda s: s.md.lookup(f"Data:{s.data.name}")),
     "assets": Call(1, 2, 2, lambda s: s.asset and s.md.assets()),
@@ -209,10 +217,12 @@ WRITES = {
     "draft": Call(1, 3, 4, lambda s: s.md.draft("model", s.asset, of=[s.data])),
     "publish": Call(1, 4, 6, lambda s: s.md.publish(s.draft)),
     "package": Call(1, 2, 5, lambda s: s.md.package(f"package-{s.name}", [s.version, s.data])),
-    "archive": Call(1, 2, 3, lambda s: s.md.archive(s.version)),
-    "unarchive": Call(1, 2, 3, lambda s: s.md.unarchive(s.archived)),
+    "archive": Call(1, 2, 4, lambda s: s.md.archive(s.version)),
+    "unarchive": Call(1, 2, 4, lambda s: s.md.unarchive(s.archived)),
     "purge": Call(1, 3, 6, lambda s: s.md.purge(s.archived)),
     "alias": Call(1, 2, 4, lambda s: s.md.alias("production", s.version)),
+    "set_stage": Call(1, 12, 13, lambda s: s.md.set_stage(s.version, "Production")),
+    "rollback": Call(2, 9, 14, lambda s: s.md.rollback(s.moved)),
     "log_metrics": Call(1, 1, 1, lambda s: s.md.log_metrics(s.failed, {"loss": [(0, 1.0)]})),
     "log_params": Call(1, 1, 1, lambda s: s.md.log_params(s.failed, {"lr": 0.1})),
     "execution": Call(
