@@ -14,6 +14,7 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
+from replica.metadata.identifiers import is_external_run_id
 from replica.client import arguments
 from replica.client.errors import InvalidArgument
 from replica.kv.operations import REVISION_MAX
@@ -65,16 +66,19 @@ def needs_lookup(ref: object) -> bool:
     return not isinstance(ref, bool) and isinstance(ref, Integral) and 0 < int(ref) < 1 << SERIAL_BITS
 
 
-def run_id_of(ref: Ref | str) -> int:
-    """Like `id_of`, and accept an id as text, as a flag, a file or the environment gives it. Raises `InvalidValue`."""
-    if not isinstance(ref, str):
+def run_id_of(ref: Ref) -> int | str:
+    """Return a run's id, or if only the store knows that, ``#number`` or MLflow's id. Raises `InvalidValue`."""
+    if not needs_lookup(ref):
         return id_of(ref)
-    if re.fullmatch(r"[1-9][0-9]{0,17}", ref.strip()) is None:
+    text = str(ref).strip().lower()
+    if match := NUMBER.fullmatch(text):
+        return f"#{match[1]}"
+    if not is_external_run_id(text):
         raise InvalidValue(
-            f"{ref[:80]!r} is not the id of a run, which is a number. To resume by a name of your choice, use "
-            "start_run(key=...)"
+            f"{str(ref)[:80]!r} is not the id of a run, which is a number or 32 hexadecimal digits. To resume by a "
+            "name of your choice, use start_run(key=...)"
         )
-    return int(ref)
+    return text
 
 
 def as_tuple(value: Iterable[T], what: str) -> tuple[T, ...]:

@@ -14,6 +14,7 @@ from typing import Any, Final, Literal, TypeAlias
 
 import msgspec
 
+from replica.metadata.identifiers import is_external_run_id
 from replica.metadata.rendering import tables
 
 Kind: TypeAlias = Literal["artifact", "execution", "context"]
@@ -63,6 +64,15 @@ DELETED_PROPERTY: Final = "mlflow.deleted_time"
 ACTIVE_FILTER: Final = f"custom.{DELETED_PROPERTY} IS NULL"
 DELETED_FILTER: Final = f"custom.{DELETED_PROPERTY} IS NOT NULL"
 """Filters for ``find``."""
+
+END_TIME: Final = "mlflow.end_time"
+"""The custom property with a run's end time, if that is not its update time; 0 means none."""
+
+SCHEDULED: Final = "mlflow.scheduled"
+"""The custom property of a running run that MLflow's client has reported as scheduled."""
+
+ARTIFACT_URI: Final = "mlflow.artifact_uri"
+"""The custom property with a run's artifact URI or an experiment's artifact location, unless that is the default."""
 
 MODEL_STAGE_TAG: Final = RESERVED + "stage"
 """The tag of a model version that is in staging or production."""
@@ -183,6 +193,11 @@ class Execution(Object, frozen=True, kw_only=True, omit_defaults=True, tag_field
     def kind(self) -> Kind:
         """Always ``"execution"``."""
         return "execution"
+
+    @property
+    def mlflow_id(self) -> str:
+        """The 32 hexadecimal digits by which MLflow's API knows it: its external id, or else its padded id."""
+        return self.external_id if self.external_id and is_external_run_id(self.external_id) else f"{self.id:032x}"
 
 
 class Context(Object, frozen=True, kw_only=True, omit_defaults=True, tag_field="k", tag="c"):
@@ -374,6 +389,12 @@ def is_deleted(found: Object) -> bool:
 def asset_name_of(version: Artifact) -> str:
     """Return the name of a version's asset; empty for any other artifact."""
     return (version.name or "").rpartition("@")[0] if version.asset else ""
+def end_time_of(run: Execution) -> int | None:
+    """Return the end time of a run. It is unknown if the run's process died."""
+    stored = run.custom.get(END_TIME)
+    if isinstance(stored, int):
+        return stored or None
+    return None if run.state == RUNNING or run.error == LEASE_ENDED else run.update_time_ms or None
 
 
 def now_ms() -> int:
