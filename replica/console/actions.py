@@ -15,8 +15,7 @@ from replica.console.rendering import redirect
 from replica.metadata import Artifact, Context
 from replica.metadata.lifecycle.trash import set_experiment_deleted
 from replica.metadata.mlflow.store import MlflowStore
-from replica.metadata.model import EXPERIMENT, MODEL_TYPE, asset_name_of
-from replica.metadata.model import is_deleted
+from replica.metadata.model import EXPERIMENT, MODEL_TYPE, asset_name_of, is_deleted
 
 Action = Callable[[MlflowStore, int, Mapping[str, str]], Awaitable[object]]
 

@@ -14,12 +14,11 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from replica.metadata.identifiers import is_external_run_id
 from replica.client import arguments
 from replica.client.errors import InvalidArgument
 from replica.kv.operations import REVISION_MAX
 from replica.metadata.errors import InvalidValue
-from replica.metadata.identifiers import padded_native_id
+from replica.metadata.identifiers import is_external_run_id, padded_native_id
 from replica.metadata.model import SERIAL_BITS, Ref
 
 T = TypeVar("T")

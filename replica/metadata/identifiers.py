@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from replica.metadata.model import ARTIFACT_URI, Context, Execution
+from replica.metadata.model import ARTIFACT_URI, EXTERNAL_RUN_ID, Context, Execution
 
 DEFAULT_EXPERIMENT_ID: Final = "0"
 EXPERIMENT_PREFIX: Final = "mlflow:experiment:"
@@ -16,18 +16,17 @@ MODEL_PREFIX: Final = "mlflow:"
 
 PROXY: Final = "mlflow-artifacts:/"
 
-_RUN_ID: Final = re.compile(r"(?!0{16})[0-9a-f]{32}")
 _PADDED_ID: Final = re.compile(r"0{16}[0-7][0-9a-f]{15}")
 
 
 def mlflow_run_id(run: Execution) -> str:
     """Return MLflow's id of a run."""
-    return run.external_id if run.external_id and is_external_run_id(run.external_id) else f"{run.id:032x}"
+    return run.mlflow_id
 
 
 def is_external_run_id(run_id: str) -> bool:
     """Return True if a run id is stored as an external id."""
-    return _RUN_ID.fullmatch(run_id) is not None
+    return EXTERNAL_RUN_ID.fullmatch(run_id) is not None
 
 
 def padded_native_id(run_id: str) -> int | None:

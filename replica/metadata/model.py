@@ -9,12 +9,12 @@ Timestamps are the writer's wall clock in milliseconds since 1970, and are infor
 
 from __future__ import annotations
 
+import re
 import time
 from typing import Any, Final, Literal, TypeAlias
 
 import msgspec
 
-from replica.metadata.identifiers import is_external_run_id
 from replica.metadata.rendering import tables
 
 Kind: TypeAlias = Literal["artifact", "execution", "context"]
@@ -114,6 +114,9 @@ TYPES_MAX: Final = (1 << 13) - 1
 SERIAL_BITS: Final = 40
 """An id is ``type number << SERIAL_BITS | serial number``, so the objects of a type form one key range."""
 
+EXTERNAL_RUN_ID: Final = re.compile(r"(?!0{16})[0-9a-f]{32}")
+"""An external id by which MLflow's API knows a run."""
+
 
 Best: TypeAlias = Literal["min", "max"]
 """Whether the smallest or the greatest value of a metric is the best."""
@@ -197,7 +200,7 @@ class Execution(Object, frozen=True, kw_only=True, omit_defaults=True, tag_field
     @property
     def mlflow_id(self) -> str:
         """The 32 hexadecimal digits by which MLflow's API knows it: its external id, or else its padded id."""
-        return self.external_id if self.external_id and is_external_run_id(self.external_id) else f"{self.id:032x}"
+        return match[0] if (match := EXTERNAL_RUN_ID.fullmatch(self.external_id or "")) else f"{self.id:032x}"
 
 
 class Context(Object, frozen=True, kw_only=True, omit_defaults=True, tag_field="k", tag="c"):
@@ -389,6 +392,8 @@ def is_deleted(found: Object) -> bool:
 def asset_name_of(version: Artifact) -> str:
     """Return the name of a version's asset; empty for any other artifact."""
     return (version.name or "").rpartition("@")[0] if version.asset else ""
+
+
 def end_time_of(run: Execution) -> int | None:
     """Return the end time of a run. It is unknown if the run's process died."""
     stored = run.custom.get(END_TIME)

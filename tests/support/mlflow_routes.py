@@ -124,7 +124,7 @@ WRITES = {
     "POST registered-models/create": Sample(1, 14, {"name": "$name-created", "tags": [TAG]}),
     "POST registered-models/rename": Sample(1, 40, MODEL | {"new_name": "$name-renamed"}),
     "PATCH registered-models/update": Sample(1, 25, MODEL | {"description": "new"}),
-    "DELETE registered-models/delete": Sample(7, 57, MODEL),
+    "DELETE registered-models/delete": Sample(7, 59, MODEL),
     "POST registered-models/set-tag": Sample(1, 8, MODEL | TAG),
     "DELETE registered-models/delete-tag": Sample(1, 8, MODEL | TAG),
     "POST registered-models/alias": Sample(1, 8, VERSION | {"alias": "best"}),
@@ -132,9 +132,9 @@ WRITES = {
     "POST model-versions/create": Sample(1, 15, MODEL | RUN | LOGGED | {"source": "models:/$logged"}),
     "PATCH model-versions/update": Sample(1, 14, VERSION | {"description": "new"}),
     "POST model-versions/transition-stage": Sample(
-        1, 22, VERSION | {"stage": "Staging", "archive_existing_versions": True}
+        1, 24, VERSION | {"stage": "Staging", "archive_existing_versions": True}
     ),
-    "DELETE model-versions/delete": Sample(1, 14, VERSION),
+    "DELETE model-versions/delete": Sample(1, 15, VERSION),
     "POST model-versions/set-tag": Sample(1, 8, VERSION | TAG),
     "DELETE model-versions/delete-tag": Sample(1, 8, VERSION | TAG),
     "POST upload-artifact": Sample(3, 18, RUN | {"path": "posted.txt"}),

@@ -10,8 +10,8 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from replica.metadata.errors import InvalidValue
 from replica.metadata.backend import Backend
+from replica.metadata.errors import InvalidValue
 from replica.metadata.lifecycle.attempts import AttemptStarter
 from replica.metadata.lifecycle.creation import create_run, prepare_run
 from replica.metadata.lifecycle.records import ATTEMPT_FORMAT, Attempt, Begin, Header

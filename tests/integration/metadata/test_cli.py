@@ -198,3 +198,32 @@ def test_a_graph_escapes_any_name() -> None:
     assert texts.count("<D&>") == len(names)
     for name in ("<b>bold</b> & more", "tab\N{REPLACEMENT CHARACTER}and", "日本", "]>;"):
         assert any(name in text for text in texts), name
+
+
+def test_promotions_are_made_followed_and_rolled_back(run: Run, endpoint) -> None:
+    with connect(endpoint) as store:
+        md = Metadata(store, prefix="promoted/")
+        for _ in range(5):
+            md.publish(md.draft("model", "net"))
+
+    def call(*arguments, status=0):
+        return run(*arguments, "--prefix", "promoted/", status=status)
+
+    for number in "45":
+        assert f"synod.model:net@{number}" in call("alias", "net@production", number)
+    assert "has no version 6" in call("alias", "net@production", "6", status=3)
+    call("rollback", "net@production", "--if-current", "4", status=4)
+    assert call("rollback", "net@production") == "net@production points at net@4 again, instead of net@5\n"
+    assert "had no target before" in call("rollback", "net@production", status=5)
+    assert [each["after_name"] for each in call("promotions", "net@production", "--json")] == [
+        "net@4",
+        "net@5",
+        "net@4",
+    ]
+    assert call("audit").splitlines()[-1].split("\t")[3::2] == ["rollback", "net@production"]
+    call("stage", "4", "production", status=2)
+    call("stage", "net@4", "production")
+    assert "v4 None → Production" in call("promotions", "net")
+    assert (
+        call("promotions", "net", "--stage", "production", "--watch", "--count", "1", "--json")["after_name"] == "net@4"
+    )

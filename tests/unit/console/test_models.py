@@ -57,3 +57,15 @@ async def test_a_native_model_with_any_name_has_a_page(console, name):
     await console.md.publish(await console.md.draft("model", name))
     (link,) = re.findall(r'<th scope="row"><a href="([^"]*)">', (await console.get("/models")).text)
     assert names_in(await console.get(urljoin("http://127.0.0.1:8400/models", html.unescape(link)))) == ["v1"]
+
+
+async def test_the_history_page_rolls_back_only_what_it_showed(console, versions):
+    for version in versions:
+        await change(console, f"/change/{version}/model-alias", alias="<b>")
+    await change(console, f"/change/{versions[0]}/stage", stage="Production")
+    page = await console.get("/promotions?name=a b")
+    assert names_in(page) == ["a b/Production", *["a b@&lt;b&gt;"] * 3]
+    (action,) = re.findall(r'action="([^"]*/rollback)"', page.text)
+    assert [(await change(console, action, name="a b@<b>")).status_code for _ in range(2)] == [303, 409]
+    assert (await console.md.resolve("a b@<b>")).version == "2"
+    assert "a b@&lt;b&gt;" in (await console.get("/audit")).text

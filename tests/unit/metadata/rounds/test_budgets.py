@@ -5,6 +5,7 @@ import inspect
 import pytest
 
 from replica.metadata import AlreadyExists, AsyncMetadata, Metadata, NotFound, WrongState
+from replica.metadata.model import SERIAL_BITS
 from replica.metadata.storage.serials import BLOCK_SERIALS
 from replica.metadata.tracking.sync_run import SyncRun
 
@@ -66,3 +67,17 @@ def test_a_new_block_of_serial_numbers_adds_no_round(lab, meter):
         ids = [lab.put_artifact("Data").id for _ in range(BLOCK_SERIALS)]
     assert (cost.rounds, cost.requests) == (BLOCK_SERIALS, BLOCK_SERIALS + 1)
     assert ids == list(range(first.id + 1, first.id + 1 + BLOCK_SERIALS))
+
+
+def test_only_a_reference_that_needs_a_lookup_adds_a_round(new_scene, meter):
+    s = new_scene()
+    run = s.failed
+    s.md.get(run)
+    for ref, rounds in [(str(run.id), 1), (run.mlflow_id, 1), (f"#{run.id % (1 << SERIAL_BITS)}", 2)]:
+        with meter.measure() as cost:
+            s.md.tags(ref)
+        assert cost.rounds == rounds, cost.log
+    alias = s.moved
+    with meter.measure() as cost:
+        s.md.alias(alias, 1, if_current=2)
+    assert cost.rounds == 1, cost.log
