@@ -73,6 +73,7 @@ nav:
           - how-to/kubernetes.md
       - Machine learning:
           - how-to/tracking.md
+          - how-to/promotions.md
           - how-to/compute-cluster.md
           - how-to/mlflow.md
           - how-to/traces.md

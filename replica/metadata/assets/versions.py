@@ -157,8 +157,7 @@ class AssetStore:
                 await self._log.record_stages(txn, [StageMove(before, stage_of(before, tag), stage_of(after, tag))])
             return after
 
-        inputs = [self._keys.object(identity), self._keys.tag(identity, MODEL_STAGE_TAG)]
-        return await self._db.transact(action, build, prefetch=inputs)
+        return await self._db.transact(action, build, prefetch=[self._keys.object(identity)])
 
     async def purge_record(self, ref: Ref) -> tuple[Artifact, Artifact]:
         """`AsyncMetadata.purge` without the removal of files. Returns the artifact before and after."""
