@@ -26,6 +26,7 @@ JOBS ?= 2
 ZOO_ARGS ?=
 MUTANTS_ARGS ?=
 FUZZ_ARGS ?=
+MODEL_ARGS ?=
 PEERS_ARGS ?=
 FIGURES_ARGS ?=
 # MLflow is measured on the same interpreter as Synod, which that of .peers need not be.
@@ -147,6 +148,10 @@ pins: $(VENV)/.stamp-dev ## renew the simulator seeds that are pinned in the tes
 .PHONY: mutants
 mutants: $(VENV)/.stamp-mutants ## make the protocol wrong in 240 places and see who notices (MUTANTS_ARGS="--jobs 2")
 	@$(BIN)/python -m tests.mutation $(MUTANTS_ARGS)
+
+.PHONY: model
+model: $(VENV)/.stamp-dev ## random steps through all entry points of the metadata layer, beside a model (MODEL_ARGS="--steps 100000")
+	@$(BIN)/python -m tests.model $(MODEL_ARGS)
 
 .PHONY: fuzz
 fuzz: $(VENV)/.stamp-dev ## malformed and random input for the gRPC engine, and on every port of running replicas (FUZZ_ARGS="--inputs 100000")

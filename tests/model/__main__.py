@@ -1,0 +1,52 @@
+"""Run a long random search: ``python -m tests.model --steps 100000``."""
+
+import logging
+import os
+import secrets
+import sys
+import tempfile
+import time
+import traceback
+from pathlib import Path
+
+import click
+
+from tests.model import clusters
+from tests.model.known_faults import KNOWN_FAULTS
+from tests.model.machine import Search
+
+
+@click.command(help=__doc__)
+@click.option("--steps", default=10_000, show_default=True)
+@click.option("--seed", type=int, help="By default a fresh one.")
+@click.option("--thorough", is_flag=True, help="Read through all entry points after each step, not through one.")
+@click.option("--replicas", is_flag=True, help="Use three replica processes, with lag and kills.")
+@click.option("--shrink/--no-shrink", default=True, help="Shorten a failure's steps, for up to five minutes.")
+@click.option("--provoke", multiple=True, type=click.Choice(list(KNOWN_FAULTS)), help="Do not avoid this known fault.")
+def main(*, steps, seed, thorough, replicas, shrink, provoke):
+    seed = secrets.randbelow(10**9) if seed is None else seed
+    click.echo(f"seed {seed}")
+    logging.disable(logging.WARNING)
+    failed, started = False, time.process_time()
+    with (
+        tempfile.TemporaryDirectory(dir="/dev/shm" if os.path.isdir("/dev/shm") else None) as directory,
+        clusters.replica_processes(Path(directory), seed)
+        if replicas
+        else clusters.in_process(Path(directory)) as cluster,
+    ):
+        search = Search(cluster, avoided=KNOWN_FAULTS.keys() - provoke, thorough=thorough)
+        try:
+            search.run(seed, steps, shrink=shrink)
+        except Exception:  # noqa: BLE001 - its notes hold the steps
+            traceback.print_exc(limit=-3)
+            failed = True
+    if failed:
+        click.echo(f"seed {seed}: FAILED after {search.steps_to_failure} steps")
+        sys.exit(1)
+    for name, count in search.rules.most_common():
+        click.echo(f"{count:8} {name}")
+    cost_ms = 1000 * (time.process_time() - started) / search.steps
+    click.echo(f"seed {seed}: {search.steps} steps found nothing; {cost_ms:.1f} ms of CPU time a step")
+
+
+main()

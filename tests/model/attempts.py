@@ -1,0 +1,122 @@
+"""The model of trainings: how an attempt starts, and what its records do to the run, on time or late.
+
+A record is one of ``("point", name, step, value)``, ``("param", name, value)``, ``("tag", name, value)``,
+``("file", name, content, time, keep, pattern)``, ``("model", name, content, time, keep, alias)`` and
+``("end", state)``.
+"""
+
+import math
+
+from tests.model.records import COMPLETE, FAILED, RUNNING, File, set_tag
+
+
+def find_keyed_run(model, attempt):
+    return next((run for run in model.runs if run.key == (attempt.experiment, attempt.key)), None)
+
+
+def start(model, attempt, run=None, *, leased):
+    """Create, resume or supersede the attempt's run. Returns False if it is complete and stays so."""
+    run = run or find_keyed_run(model, attempt)
+    if run is None:
+        key = None if attempt.key is None else (attempt.experiment, attempt.key)
+        run = model.add_run(attempt.name, attempt.experiment, key=key, mlflow_id=attempt.mlflow_id)
+    elif run.attempts and attempt.started < run.attempts[-1].started:
+        attempt.run, attempt.superseded = run, True
+        run.attempts = sorted([*run.attempts, attempt], key=lambda each: each.started)
+        return True
+    elif run.state == COMPLETE and not attempt.reopen:
+        return False
+    if attempt.recorded:
+        run.attempts.append(attempt)
+    if attempt.step is not None:
+        run.points = [point for point in run.points if point[1] < attempt.step]
+    attempt.run = run
+    attempt.next_step = (
+        max((step + 1 for _, step, _ in run.points), default=0) if attempt.step is None else attempt.step
+    )
+    run.state, run.expired, run.owner, run.leased = RUNNING, False, attempt, leased
+    run.deleted = run.experiment.deleted = False
+    return True
+
+
+def hand_over(model, attempt, run=None):
+    """Upload the spools that earlier attempts of the same run have left on the attempt's host."""
+    run = run or find_keyed_run(model, attempt)
+    for earlier in [each for each in model.spools if each.host == attempt.host]:
+        same_key = attempt.key is not None and (earlier.experiment, earlier.key) == (attempt.experiment, attempt.key)
+        if same_key if earlier.run is None else earlier.run is run:
+            upload_spool(model, earlier)
+
+
+def owns_run(model, attempt):
+    return attempt.run in model.runs and attempt.run.owner is attempt
+
+
+def upload_spool(model, attempt):
+    """Upload what a dead process has left. Returns False if the store rejects some of it, which stays in the spool."""
+    if attempt.run is None and not start(model, attempt, leased=False):
+        return False
+    run = attempt.run
+    if owns_run(model, attempt):
+        flush(model, attempt)
+        if run.unfinished:
+            run.end(FAILED, expired=True)
+    elif run not in model.runs or attempt not in run.attempts[:-1] or not _backfill(model, attempt):
+        return False
+    model.spools.remove(attempt)
+    return True
+
+
+def flush(model, attempt):
+    """Apply the unsent records of a run's owner."""
+    while attempt.unsent:
+        _apply(model, attempt, attempt.unsent.pop(0))
+
+
+def _apply(model, attempt, record):
+    run = attempt.run
+    match record:
+        case ("point", name, step, value):
+            run.points.append((name, step, value))
+        case ("param", name, value):
+            run.params[name] = str(value)
+        case ("tag", name, value):
+            set_tag(run, name, value)
+        case ("file", name, content, time, keep, pattern):
+            run.files.append(File(name, content, (attempt.started, time)))
+            if keep:
+                model.prune_files(run, keep, pattern or name)
+        case ("model", name, content, time, keep, alias):
+            version = model.add_version(name, content, run, order=(attempt.started, time))
+            if alias:
+                version.model.aliases[alias] = version
+            if keep:
+                model.prune_versions(run, keep, name)
+        case ("end", state) if run.unfinished:
+            run.end(state)
+
+
+def _backfill(model, attempt):
+    """Add what the run lacks, and replace nothing that later attempts wrote."""
+    run = attempt.run
+    later = run.attempts[run.attempts.index(attempt) + 1 :]
+    end_step = min((each.step for each in later if each.step is not None), default=math.inf)
+    stored_steps = {(name, step) for name, step, _ in run.points}
+    taken = {"param": set(run.params), "tag": set(run.tags)}
+    outputs = {file.name for file in run.files} | {each.model.name for each in run.versions if not each.model.deleted}
+    while attempt.unsent:
+        match attempt.unsent[0]:
+            case ("point", name, step, _) as record:
+                if later[0].step is None and not attempt.superseded:
+                    return False  # the next attempt continued after the last stored step
+                if step < end_step and (name, step) not in stored_steps:
+                    _apply(model, attempt, record)
+            case ("param" | "tag" as kind, name, _) as record if name not in taken[kind]:
+                _apply(model, attempt, record)
+            case ("file" | "model", name, content, time, _, _) if name in outputs:
+                renamed = f"attempt-{attempt.directory.name[:8]}/{name}"
+                _apply(model, attempt, ("file", renamed, content, time, None, None))
+            case ("file" | "model" as kind, name, content, time, _, last):
+                _apply(model, attempt, (kind, name, content, time, None, last))
+        del attempt.unsent[0]
+    return True

@@ -1,0 +1,104 @@
+"""The coverage guard: lists the public calls, commands and routes, and says why those without a rule have none."""
+
+import inspect
+import re
+from unittest import mock
+
+import synod
+from replica.cli.md import group
+from replica.console import Settings, actions, create_app, run_actions
+from replica.console.mlflow.presigned import PresignedTransfers
+
+READS = "it writes nothing"
+
+REASONS = {
+    READS: """
+        synod.connect, synod.connect_async, synod.download, synod.runs,
+        Metadata.aliases, Metadata.asset, Metadata.assets, Metadata.audit, Metadata.by_external_id, Metadata.by_name,
+        Metadata.check_files, Metadata.child_runs, Metadata.children_of, Metadata.contexts_of, Metadata.curves,
+        Metadata.diff, Metadata.drafts, Metadata.edges, Metadata.files, Metadata.find, Metadata.find_all, Metadata.get,
+        Metadata.history, Metadata.lineage, Metadata.lookup, Metadata.members_of, Metadata.metric,
+        Metadata.metric_names,
+        Metadata.open, Metadata.params, Metadata.parent_run, Metadata.parents_of, Metadata.resolve, Metadata.revision,
+        Metadata.runs, Metadata.summaries, Metadata.tags, Metadata.type, Metadata.types, Metadata.usage,
+        Metadata.versions, Metadata.watch, Metadata.at, Metadata.fetch, Metadata.fetch_all, Metadata.fetch_behind,
+        Metadata.figures, Metadata.find_beside, Metadata.forget_summaries, Metadata.known_type, Metadata.learn_type,
+        Metadata.learn_types, Metadata.objects_at, Metadata.revived, Metadata.scan, Metadata.scan_prefix,
+        Metadata.summaries_at, Metadata.tags_at, Metadata.type_at, Metadata.type_named, Metadata.type_now,
+        Metadata.types_at, Run.knows, Run.pending_files, Run.recorder, Run.verify, Run.worker,
+        md audit, md check, md download, md export, md find, md history, md lineage, md ls, md metrics, md runs,
+        md show, md types, md usage, md versions,
+        POST experiments/search, POST experiments/search-datasets, POST runs/search, POST logged-models/search,
+        POST registered-models/get-latest-versions, POST traces/batchGetInfos, POST traces/search, POST traces/metrics,
+        POST traces/calculate-filter-correlation, POST /graphql, POST /sign-in, POST /sign-out
+    """,
+    "it is a part of a call that has a rule": """
+        Run.abandon, Run.abort, Run.begin, Run.leave, Run.published, Run.record_completion, Run.record_end,
+        Run.record_points, Run.store_artifact, Run.store_model, Run.upload_end, Run.upload_if_independent
+    """,
+    "it is a building block of transactions, which only the asyncio API has, and whose caller keeps the invariants": """
+        Metadata.append_points, Metadata.carry_out, Metadata.cut_points, Metadata.finish_deletions, Metadata.own_turn,
+        Metadata.raise_layout, Metadata.remove_beside, Metadata.serial, Metadata.take_over, Metadata.type_in,
+        Metadata.with_summaries, Metadata.write_owned, Metadata.write_tag
+    """,
+    "it writes data sets or objects of the user's types, which the model does not have; see tests/unit/metadata": """
+        Metadata.add_parent, Metadata.associate, Metadata.attribute, Metadata.define_type, Metadata.execution,
+        Metadata.load, Metadata.package, Metadata.put_artifact, Metadata.put_context, Metadata.put_execution,
+        Metadata.put_input, Metadata.put_output, Metadata.update, Run.add_output, Run.output, Run.set,
+        POST runs/log-inputs
+    """,
+    "it copies, moves or converts a whole store, and the model has one; see tests/unit/metadata/maintenance": """
+        Metadata.backup, Metadata.relocate, Metadata.restore, Metadata.upgrade,
+        md backup, md import, md relocate, md restore, md takeover, md upgrade
+    """,
+    "it writes a tag or a parameter that only MLflow's API reads; see tests/unit/metadata/mlflow": """
+        POST runs/log-model, PATCH logged-models/{model_id}/tags, DELETE logged-models/{model_id}/tags/{tag_key},
+        POST logged-models/{model_id}/params
+    """,
+    "it writes traces, which are no objects and which the model does not have; see tests/unit/console": """
+        POST traces, PATCH traces/{trace_id}, POST traces/link-to-run, POST traces/link-prompts, POST /v1/traces,
+        PATCH traces/{trace_id}/tags, DELETE traces/{trace_id}/tags, POST traces/delete-traces,
+        POST traces/{trace_id}/assessments, PATCH traces/{trace_id}/assessments/{assessment_id},
+        DELETE traces/{trace_id}/assessments/{assessment_id}
+    """,
+    "it needs an S3 server; see tests/integration/console/test_s3_artifacts.py": """
+        POST mpu/create/{directory}, POST mpu/complete/{directory}, POST mpu/abort/{directory}
+    """,
+}
+
+
+def calls_with_reasons():
+    return {name.strip() for names in REASONS.values() for name in names.split(",")}
+
+
+def public_calls():
+    """Return all calls that may write, spelled as rules declare them. GET requests do not."""
+    functions = {f"synod.{name}" for name in synod.__all__ if inspect.isfunction(getattr(synod, name))}
+    methods = {
+        f"{label}.{name}"
+        for label, classes in (("Metadata", (synod.Metadata, synod.AsyncMetadata)), ("Run", (synod.SyncRun, synod.Run)))
+        for each in classes
+        for name in dir(each)
+        if not name.startswith("_") and callable(getattr(each, name))
+    }
+    return functions | methods | {f"md {name}" for name in group.md.commands} | set(_routes())
+
+
+def _routes():
+    for endpoint in PresignedTransfers.endpoints(mock.Mock()):  # only a console with an S3 root serves these
+        if endpoint.method != "GET":
+            yield f"{endpoint.method} {endpoint.path.replace(':path', '')}"
+    for route in create_app(Settings(endpoints="memory:")).routes:
+        api = getattr(getattr(route, "endpoint", None), "__self__", None)
+        if hasattr(api, "handlers"):
+            for method, path, _ in api.handlers():
+                if method != "GET":
+                    yield method + " " + re.sub(r"^/api/[0-9.]+/mlflow(-artifacts)?/|:path", "", path)
+        elif route.path == "/change/{id:int}/{what}":
+            yield from (f"form {action}" for action in actions.ACTIONS)
+        elif route.path == "/change/runs/{what}":
+            yield from (f"form runs/{action}" for action in run_actions.ACTIONS)
+        elif route.path.startswith("/change/{id:int}/"):
+            yield f"form {route.path.rpartition('/')[2]}"
+        else:
+            yield from (f"{method} {route.path}" for method in {*getattr(route, "methods", ())} - {"GET", "HEAD"})

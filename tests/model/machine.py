@@ -1,0 +1,114 @@
+"""The Hypothesis state machine, which is built from the rules, and the random search with it."""
+
+import collections
+import sys
+
+import hypothesis
+from hypothesis import HealthCheck, Phase, stateful
+from hypothesis import strategies as st
+
+from tests.model import internals
+from tests.model.invariants import Checker
+from tests.model.known_faults import KNOWN_FAULTS
+from tests.model.rules import RULES
+from tests.model.rules.declaration import Pick
+from tests.model.rules.trainings import train
+from tests.model.world import World
+
+STEPS_PER_EXAMPLE = 60
+POSITION = st.integers(0, 5)
+"""Stands for one of a `Pick`'s candidates, counted from the newest."""
+
+
+class Search:
+    """A random search on a cluster. It counts the steps that it has executed, by rule and by call."""
+
+    def __init__(self, cluster, *, avoided=frozenset(KNOWN_FAULTS), thorough=False):
+        self.cluster, self.avoided, self.thorough = cluster, avoided, thorough
+        self.rules, self.calls = collections.Counter(), collections.Counter()
+        self.steps_to_failure = None
+        methods = {name: method for rule in RULES for name, method in _methods(rule)}
+        methods["first_training"] = stateful.initialize(**train.arguments)(_method(train, "first_training"))
+        self.machine = type("Machine", (_Machine,), {"search": self, **methods})
+
+    @property
+    def steps(self):
+        return self.rules.total()
+
+    def run(self, seed, steps, *, shrink=False):
+        """Search for at least this many steps. Raises the first failure, with its steps in the notes."""
+        settings = hypothesis.settings(
+            max_examples=max(1, min(steps // STEPS_PER_EXAMPLE, 50)),
+            stateful_step_count=STEPS_PER_EXAMPLE,
+            phases=[Phase.generate, Phase.shrink] if shrink else [Phase.generate],
+            database=None,
+            deadline=None,
+            derandomize=False,
+            print_blob=False,
+            report_multiple_bugs=False,
+            suppress_health_check=list(HealthCheck),
+        )
+        with internals.without_background_uploads():
+            while self.steps < steps:  # in batches, since Hypothesis keeps what it has tried in memory
+                machine = hypothesis.seed(f"{seed}/{self.steps}")(self.machine)
+                stateful.run_state_machine_as_test(machine, settings=settings)
+
+
+class _Machine(stateful.RuleBasedStateMachine):
+    search: Search
+
+    def __init__(self):
+        super().__init__()
+        self.world = World(self.search.cluster, self.search.avoided)
+        self.checker = Checker(self.world, thorough=self.search.thorough)
+
+    def execute(self, rule, arguments):
+        world, search, named = self.world, self.search, []
+        for name, declared in rule.arguments.items():
+            if isinstance(declared, Pick):
+                candidates = declared.candidates(world.model)
+                named.append(candidates[-1 - arguments[name] % len(candidates)])
+                arguments[name] = named[-1]
+        search.cluster.before_step()
+        world.calls.clear()
+        with world.active():
+            if rule.function(world, **arguments) is not False:
+                search.rules[rule.function.__name__] += 1
+                search.calls.update(world.calls)
+                declared = {arguments["via"]} if "via" in arguments else set(rule.calls)
+                assert declared <= world.calls, f"the rule has not called {declared}"
+            self.checker.after_step(named)
+
+    def teardown(self):
+        failure = sys.exception()
+        with self.world.active():
+            try:
+                if failure is None:
+                    self.checker.check_everything()
+            except Exception as error:
+                failure = error
+                raise
+            finally:
+                if isinstance(failure, Exception) and self.search.steps_to_failure is None:
+                    self.search.steps_to_failure = self.search.steps
+                self.world.close()
+
+
+def _method(rule, name):
+    def method(self, **arguments):
+        self.execute(rule, arguments)
+
+    method.__name__ = name
+    return method
+
+
+def _methods(rule):
+    """Yield a rule as methods of the machine. Hypothesis has no weights, so a rule with one is repeated."""
+    picks = [each for each in rule.arguments.values() if isinstance(each, Pick)]
+    strategies = {name: POSITION if isinstance(each, Pick) else each for name, each in rule.arguments.items()}
+    if len(rule.calls) > 1:
+        strategies["via"] = st.sampled_from(rule.calls)
+    for copy in range(rule.weight):
+        method = _method(rule, rule.function.__name__ + "_" * copy)
+        applies = stateful.precondition(lambda self: all(pick.candidates(self.world.model) for pick in picks))
+        yield method.__name__, applies(stateful.rule(**strategies)(method))

@@ -1,0 +1,269 @@
+"""Rules for native trainings: start, resume, requeue, logging, the end, crashes, and spools that arrive late."""
+
+import time
+from fnmatch import fnmatchcase
+
+from hypothesis import strategies as st
+
+from tests.model import attempts, internals
+from tests.model.drivers import Recording
+from tests.model.records import CANCELED, COMPLETE, FAILED, Attempt
+from tests.model.rules.declaration import (
+    ALIAS,
+    CHECKPOINTS,
+    FILE_NAME,
+    FLAG,
+    METRIC,
+    MODEL_NAME,
+    PARAM,
+    RUN,
+    RUN_NAME,
+    STEP,
+    TAG,
+    TAG_VALUE,
+    VERSION_WITH_FILES,
+    Pick,
+    one_of,
+    rule,
+)
+from tests.model.world import TIMEOUT_S, accepted_if
+
+HOST = one_of("host-a", "host-b")
+FIRST_STEP = one_of(None, 0, 2)
+KEEP = one_of(None, 1, 2)
+ERRORS = {COMPLETE: None, FAILED: RuntimeError("out of memory"), CANCELED: KeyboardInterrupt()}
+END = one_of(FAILED, COMPLETE, "crash", CANCELED)
+
+SCALAR = st.one_of(
+    st.tuples(st.just("point"), METRIC, st.none() | STEP),
+    st.tuples(st.just("param"), PARAM),
+    st.tuples(st.just("tag"), TAG, st.none() | TAG_VALUE),
+)
+FILE = st.tuples(st.just("file"), FILE_NAME, KEEP)
+MODEL = st.tuples(st.just("model"), MODEL_NAME, KEEP, st.none() | ALIAS)
+WORK = st.lists(one_of(FILE, FILE, SCALAR, SCALAR, MODEL).flatmap(lambda strategy: strategy), min_size=2, max_size=3)
+JOB = {
+    "host": HOST,
+    "name": RUN_NAME,
+    "experiment": one_of("vision", "vision", "speech"),
+    "key": one_of("job", "job", None, "other-job"),
+    "step": FIRST_STEP,
+    "reopen": FLAG,
+}
+LOGGING = ("Run.log", "Run.log_metrics", "Run.log_params", "Run.set_tags", "Run.log_artifact", "Run.log_model")
+OPTIONS = {"ttl_s": 3600.0, "exit_timeout_s": TIMEOUT_S}
+
+PROCESS = Pick(lambda model: model.processes)
+OWNER = Pick(lambda model: [each for each in model.processes if attempts.owns_run(model, each)])
+
+
+@rule("synod.start_run", also=(*LOGGING, "Run.finish"), weight=4, **JOB, work=WORK, end=st.none() | END)
+def train(world, *, work, end, **job):
+    """Start a job, which continues the run with its key if there is one. Without an ``end`` it goes on."""
+    return _train(world, _new_attempt(world, **job), work, end)
+
+
+@rule(
+    "synod.start_run", weight=3, earlier=Pick(lambda model: [each for each in model.spools if each.key]),
+    host=HOST, step=FIRST_STEP, work=WORK, end=st.none() | END,
+)  # fmt: skip
+def requeue(world, *, earlier, work, end, **options):
+    """Start a job again whose last attempt has left a spool, on that host or another."""
+    job = {"name": earlier.name, "experiment": earlier.experiment, "key": earlier.key, "reopen": True}
+    return _train(world, _new_attempt(world, **job, **options), work, end)
+
+
+def _train(world, attempt, work, end):
+    if not _avoids(world, attempt, attempts.find_keyed_run(world.model, attempt)):
+        attempts.hand_over(world.model, attempt)
+        if _start(world, attempt, None, lambda: _start_run(world, attempt)):
+            _work(world, attempt, work, end)
+        return True
+    return False
+
+
+@rule("synod.start_run", weight=3, **JOB, work=WORK, end=END)
+def train_offline(world, *, work, end, **job):
+    attempt = _new_attempt(world, **job)
+    _open(world, attempt, lambda: _start_run(world, attempt, offline=True))
+    attempt.mlflow_id = world.handles[attempt].ref
+    _work(world, attempt, work, end)
+
+
+@rule(
+    "synod.start_run", "Metadata.resume", run=RUN, host=HOST, step=FIRST_STEP, reopen=FLAG, work=WORK,
+    end=st.none() | END,
+)  # fmt: skip
+def resume(world, *, via, run, work, end, **options):
+    attempt = _new_attempt(world, **options)
+    attempt.step, attempt.recorded = options["step"], via == "synod.start_run"
+    waiting = any(each.run is None and (each.experiment, each.key) == run.key for each in world.model.spools)
+    if _avoids(world, attempt, run) or (waiting and not attempt.recorded):
+        return False
+    arguments = {"step": attempt.step, "reopen": attempt.reopen, **OPTIONS}
+
+    def begin():
+        if via == "Metadata.resume":
+            return world.md.resume(run.id, **arguments).__enter__()
+        return world.synod.start_run(resume=run.id, **arguments, **world.address)
+
+    attempts.hand_over(world.model, attempt, run)
+    if _start(world, attempt, run, begin):
+        _work(world, attempt, work, end)
+    return True
+
+
+@rule("Run.flush", weight=2, attempt=OWNER, work=WORK)
+def log(world, *, attempt, work):
+    _work(world, attempt, work, None)
+
+
+@rule("Run.log_input", attempt=OWNER, version=VERSION_WITH_FILES)
+def use_version(world, *, attempt, version):
+    world.handles[attempt].log_input(version.ref)
+    world.handles[attempt].flush()
+    attempt.run.inputs.append(version)
+
+
+@rule("Run.finish", "Run.complete", attempt=PROCESS, last=SCALAR, state=one_of(COMPLETE, FAILED, CANCELED))
+def finish(world, *, via, attempt, last, state):
+    """End a process, which may have lost its run meanwhile. What it logs then has no effect."""
+    _log(world, attempt, last)
+    _finish(world, attempt, COMPLETE if via == "Run.complete" else state, via)
+
+
+@rule(attempt=PROCESS, backlog=st.lists(SCALAR, max_size=2))
+def crash(world, *, attempt, backlog):
+    for action in backlog:
+        _log(world, attempt, action)
+    _crash(world, attempt)
+
+
+@rule("md sync", weight=3, attempt=Pick(lambda model: model.spools), whole_host=FLAG)
+def sync(world, *, attempt, whole_host):
+    """Upload one spool or all of a host, and discard those that the store rejects."""
+    model = world.model
+    chosen = [each for each in model.spools if each is attempt or (whole_host and each.host == attempt.host)]
+    if any(_avoids(world, each, each.run or attempts.find_keyed_run(model, each)) for each in chosen):
+        return False
+    rejected = [each for each in chosen if not attempts.upload_spool(model, each)]
+    with accepted_if(not rejected):
+        world.cli("sync", world.spool(attempt.host) if whole_host else attempt.directory)
+    assert [each for each in chosen if any(each.directory.glob("*"))] == rejected
+    for each in rejected:
+        world.cli("sync", "--discard", each.directory)
+        model.spools.remove(each)
+    return True
+
+
+def _avoids(world, attempt, run):
+    model = world.model
+    experiment = run.experiment if run else model.find_experiment(attempt.experiment)
+    if "reused-key" in world.avoided and run is None and attempt.key is not None:
+        uploaded = [each.key for each in model.deleted_runs if any(file.uploaded for file in each.files)]
+        if (attempt.experiment, attempt.key) in uploaded:
+            return True
+    if "deleted-run" in world.avoided and any(each is not None and each.deleted for each in (run, experiment)):
+        return True
+    if "late-spool" in world.avoided and attempt.run is None:
+        # No attempt may overtake an offline one.
+        key = run.key if run else (attempt.experiment, attempt.key)
+        earlier = [each for each in model.spools if each.run is None and each.started < attempt.started]
+        return any(each.key and (each.experiment, each.key) == key for each in earlier)
+    return False
+
+
+def _new_attempt(world, *, key=None, step, **fields):
+    started_ms = time.time_ns() // 1_000_000
+    while time.time_ns() // 1_000_000 == started_ms:  # the store orders attempts by their millisecond
+        pass
+    keyed = key is not None
+    return Attempt(started=world.model.tick(), key=key, step=step if keyed else None, recorded=keyed, **fields)
+
+
+def _start_run(world, attempt, **options):
+    fields = {name: getattr(attempt, name) for name in ("name", "experiment", "key", "step", "reopen")}
+    return world.synod.start_run(**fields, **options, **OPTIONS, **world.address)
+
+
+def _open(world, attempt, begin):
+    spool = world.spool(attempt.host)
+    before = set(spool.glob("*"))
+    with world.on_host(attempt.host):
+        world.handles[attempt] = Recording(begin(), "Run", world.calls)
+    (attempt.directory,) = set(spool.glob("*")) - before
+    world.model.processes.append(attempt)
+
+
+def _start(world, attempt, run, begin):
+    started = attempts.start(world.model, attempt, run, leased=True)
+    with accepted_if(started):
+        _open(world, attempt, begin)
+    if started:
+        handle, run = world.handles[attempt], attempt.run
+        handle.flush()
+        assert run.id in {0, handle.id}, "the attempt has continued another run"
+        run.id, run.mlflow_id = handle.id, run.mlflow_id or handle.execution.external_id
+    return started
+
+
+def _work(world, attempt, work, end):
+    for action in work:
+        _log(world, attempt, action)
+    if attempt.run is not None and end in {None, "crash"}:
+        world.handles[attempt].flush()
+        attempts.flush(world.model, attempt)
+    if end == "crash":
+        _crash(world, attempt)
+    elif end is not None:
+        _finish(world, attempt, end)
+
+
+def _log(world, attempt, action):
+    handle, model = world.handles[attempt], world.model
+    match action:
+        case ("point", name, step):
+            value = float(model.tick())
+            if step is None and attempt.run is not None:
+                handle.log_metrics({name: value})
+                step = attempt.next_step
+            else:
+                handle.log(step := step or 0, {name: value})
+            record, attempt.next_step = ("point", name, step, value), step + 1
+        case ("param", (name, value)):
+            handle.log_params({name: value})
+            record = ("param", name, value)
+        case ("file", name, keep):
+            content, pattern = model.new_content(), CHECKPOINTS if keep and fnmatchcase(name, CHECKPOINTS) else None
+            handle.log_artifact(content, name, keep=keep, pattern=pattern)
+            record = ("file", name, content, model.tick(), keep, pattern)
+        case ("model", name, keep, alias):
+            content = model.new_content()
+            handle.log_model(world.new_file(content), name, keep=keep, aliases=alias or ())
+            record = ("model", name, content, model.tick(), keep, alias)
+        case _:
+            handle.set_tags({action[1]: action[2]})
+            record = action
+    attempt.unsent.append(record)
+
+
+def _finish(world, attempt, state, via="Run.finish"):
+    model, handle = world.model, world.handles.pop(attempt)
+    model.processes.remove(attempt)
+    attempt.unsent.append(("end", state))
+    owns = attempts.owns_run(model, attempt)
+    with accepted_if(attempt.run is None or state != COMPLETE or (owns and attempt.run.unfinished)):
+        handle.complete() if via == "Run.complete" else handle.finish(ERRORS[state])
+    if attempt.run is None:
+        model.spools.append(attempt)
+    elif owns:
+        attempts.flush(model, attempt)
+
+
+def _crash(world, attempt):
+    model = world.model
+    internals.kill(world.md.target, world.handles.pop(attempt).target)
+    model.processes.remove(attempt)
+    model.spools = sorted([*model.spools, attempt], key=lambda each: each.started)
+    if attempts.owns_run(model, attempt) and attempt.run.leased:
+        attempt.run.end(FAILED, expired=True)
