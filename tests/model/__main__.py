@@ -14,6 +14,7 @@ import click
 from tests.model import clusters
 from tests.model.known_faults import KNOWN_FAULTS
 from tests.model.machine import Search
+from tests.model.rules import RULES
 
 
 @click.command(help=__doc__)
@@ -23,7 +24,11 @@ from tests.model.machine import Search
 @click.option("--replicas", is_flag=True, help="Use three replica processes, with lag and kills.")
 @click.option("--shrink/--no-shrink", default=True, help="Shorten a failure's steps, for up to five minutes.")
 @click.option("--provoke", multiple=True, type=click.Choice(list(KNOWN_FAULTS)), help="Do not avoid this known fault.")
-def main(*, steps, seed, thorough, replicas, shrink, provoke):
+@click.option(
+    "--rule", "only", multiple=True, type=click.Choice([rule.function.__name__ for rule in RULES]), metavar="NAME",
+    help="Choose only among the named rules.",
+)  # fmt: skip
+def main(*, only, steps, seed, thorough, replicas, shrink, provoke):
     seed = secrets.randbelow(10**9) if seed is None else seed
     click.echo(f"seed {seed}")
     logging.disable(logging.WARNING)
@@ -34,7 +39,7 @@ def main(*, steps, seed, thorough, replicas, shrink, provoke):
         if replicas
         else clusters.in_process(Path(directory)) as cluster,
     ):
-        search = Search(cluster, avoided=KNOWN_FAULTS.keys() - provoke, thorough=thorough)
+        search = Search(cluster, avoided=KNOWN_FAULTS.keys() - provoke, thorough=thorough, only=only)
         try:
             search.run(seed, steps, shrink=shrink)
         except Exception:  # noqa: BLE001 - its notes hold the steps

@@ -21,13 +21,20 @@ POSITION = st.integers(0, 5)
 
 
 class Search:
-    """A random search on a cluster. It counts the steps that it has executed, by rule and by call."""
+    """A random search on a cluster. It counts the steps that it has executed, by rule and by call.
 
-    def __init__(self, cluster, *, avoided=frozenset(KNOWN_FAULTS), thorough=False):
+    Args:
+        avoided: names of `KNOWN_FAULTS`.
+        thorough: see `Checker`.
+        only: the names of the rules to choose from; by default all.
+    """
+
+    def __init__(self, cluster, *, avoided=frozenset(KNOWN_FAULTS), thorough=False, only=()):
         self.cluster, self.avoided, self.thorough = cluster, avoided, thorough
         self.rules, self.calls = collections.Counter(), collections.Counter()
         self.steps_to_failure = None
-        methods = {name: method for rule in RULES for name, method in _methods(rule)}
+        rules = [rule for rule in RULES if not only or rule.function.__name__ in only]
+        methods = {name: method for rule in rules for name, method in _methods(rule)}
         methods["first_training"] = stateful.initialize(**train.arguments)(_method(train, "first_training"))
         self.machine = type("Machine", (_Machine,), {"search": self, **methods})
 
