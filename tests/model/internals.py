@@ -5,14 +5,14 @@ from unittest import mock
 
 import replica.client
 from replica.metadata.backend import Backend
-from replica.metadata.tracking import connections, owner
+from replica.metadata.tracking import connections, flusher
 
 NEVER_S = 86_400.0
 
 
 def kill(md, run):
     """Do what the death of a training's process and the expiry of its lease do. Its spool stays as it is."""
-    lease = run._run._heartbeat.lease
+    lease = run._run._owner.heartbeat.lease
     run._run.abandon()
     if run._on_end is not None:
         run._on_end()
@@ -27,7 +27,7 @@ def merge_points(md, prefix):
 
 def without_background_uploads():
     """Return a context in which a training uploads only when it flushes, so that a crash leaves a known backlog."""
-    return mock.patch.object(owner, "UPLOAD_EVERY_S", NEVER_S)
+    return mock.patch.object(flusher, "UPLOAD_EVERY_S", NEVER_S)
 
 
 @contextlib.contextmanager
