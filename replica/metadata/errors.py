@@ -7,6 +7,9 @@ was sent. Every error says what happened, whether it may have taken effect, and 
 
 from __future__ import annotations
 
+import logging
+from typing import Final
+
 from replica.client.errors import (
     Compacted,
     Conflict,
@@ -17,6 +20,8 @@ from replica.client.errors import (
     TooLarge,
     Unsupported,
 )
+
+logger: Final = logging.getLogger("synod.metadata")
 
 
 class MetadataError(NotCommitted):

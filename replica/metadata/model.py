@@ -74,6 +74,9 @@ SCHEDULED: Final = "mlflow.scheduled"
 ARTIFACT_URI: Final = "mlflow.artifact_uri"
 """The custom property with a run's artifact URI or an experiment's artifact location, unless that is the default."""
 
+LATE_PROPERTY: Final = RESERVED + "late_attempt"
+"""The custom property of an output that arrived after its attempt's successor: the start time of that attempt."""
+
 MODEL_STAGE_TAG: Final = RESERVED + "stage"
 """The tag of a model version that is in staging or production."""
 
@@ -392,6 +395,12 @@ def is_deleted(found: Object) -> bool:
 def asset_name_of(version: Artifact) -> str:
     """Return the name of a version's asset; empty for any other artifact."""
     return (version.name or "").rpartition("@")[0] if version.asset else ""
+
+
+def late_attempt(output: Artifact) -> int:
+    """Return an output's `LATE_PROPERTY`, or 0 if it arrived in order."""
+    time_ms = output.custom.get(LATE_PROPERTY)
+    return time_ms if isinstance(time_ms, int) else 0
 
 
 def end_time_of(run: Execution) -> int | None:

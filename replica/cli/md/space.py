@@ -57,6 +57,10 @@ def _print_report(report: Deletion, *, as_json: bool) -> None:
     "--keep", type=click.Choice(["nothing", "used", "models"]), default="nothing", show_default=True,
     help="Spare the outputs with an alias, a stage or a consumer; or those and all models.",
 )  # fmt: skip
+@click.option(
+    "--refuse", type=click.Choice(["nothing", "models", "outputs"]), default="nothing", show_default=True,
+    help="Delete nothing if a run would take a model with it; or if it has any output.",
+)  # fmt: skip
 @keep_files_option
 @dry_run_option
 @click.option("--yes", is_flag=True, help="With --filter: do not ask for confirmation.")
@@ -82,6 +86,7 @@ def delete(
     scope = {
         "cascade": options.pop("cascade"),
         "keep": options.pop("keep"),
+        "refuse": options.pop("refuse"),
         "remove_files": not options.pop("keep_files"),
     }
     with open_metadata(as_json=as_json, **options) as metadata:

@@ -10,7 +10,8 @@ An attempt that reaches the store after its successor is recorded as superseded,
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable
+import math
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -18,12 +19,12 @@ import msgspec
 from msgspec.structs import replace
 
 from replica.metadata.backend import Backend
-from replica.metadata.errors import AlreadyExists, RunLost
+from replica.metadata.errors import AlreadyExists, NotFound, RunLost
 from replica.metadata.lifecycle.creation import create_run
 from replica.metadata.lifecycle.records import Header, Launch
 from replica.metadata.lifecycle.resume import NO_FENCE, next_step, resume_run
 from replica.metadata.lifecycle.states import require_fence
-from replica.metadata.model import AnyObject, now_ms
+from replica.metadata.model import DELETED_PROPERTY, AnyObject, Artifact, Execution, late_attempt, now_ms
 from replica.metadata.objects import staging
 from replica.metadata.storage.codec import encode
 from replica.metadata.storage.transaction import TransactionBuilder
@@ -66,6 +67,12 @@ async def read_attempts(backend: Backend, identity: int, revision: int) -> list[
     return sorted((_attempts.decode(item.value) for item in items), key=lambda attempt: attempt.time_ms)
 
 
+async def is_resumed_since_deletion(backend: Backend, run: Execution, revision: int) -> bool:
+    """Return True if a job has resumed a run after the time of its soft deletion, as a client of 0.4.0 can."""
+    deleted_ms, resumptions = run.custom[DELETED_PROPERTY], (await read_attempts(backend, run.id, revision))[1:]
+    return isinstance(deleted_ms, int) and any(attempt.time_ms > deleted_ms for attempt in resumptions)
+
+
 async def find_run(backend: Backend, ref: int | str) -> tuple[AnyObject | None, int]:
     """Return the run with an id or an external id, and the revision of the read. Raises `NotFound` for an id."""
     if isinstance(ref, int):
@@ -92,6 +99,27 @@ def restarts_since(launch: Launch, other: Launch) -> int:
     """Return how many restarts ``launch`` is ahead of ``other``: negative if behind, 0 if unrelated."""
     differences = (count - other.restarts.get(launcher, count) for launcher, count in launch.restarts.items())
     return next(filter(None, differences), 0)
+
+
+def place_late_outputs(
+    own: StoredAttempt, later: Sequence[StoredAttempt], outputs: Sequence[Artifact]
+) -> tuple[int, list[Artifact]]:
+    """Return the creation time for outputs that arrive after their attempt's successors, and the successors' outputs.
+
+    That time sorts them after the outputs of earlier attempts and before those of later ones. Clients of earlier
+    releases sort by time too, so their ``keep=`` spares the final checkpoint.
+    """
+    fences = [each.fence for each in later if each.fence is not None and each.fence != SUPERSEDED]
+    superseded_at = min(fences, default=math.inf)
+    earliest_ms, bounds_ms, newer = own.time_ms, [], []
+    for output in outputs:
+        attempt_ms = late_attempt(output)
+        if attempt_ms > own.time_ms if attempt_ms else output.created > superseded_at:
+            newer.append(output)
+            bounds_ms.append(output.create_time_ms - (0 if attempt_ms else 1))  # attempts order late ones of one time
+        else:
+            earliest_ms = max(earliest_ms, output.create_time_ms)
+    return min([earliest_ms, *bounds_ms]), newer
 
 
 class AttemptStarter:
@@ -129,7 +157,7 @@ class AttemptStarter:
                     return await self._create()
                 except AlreadyExists:
                     continue  # names of runs may repeat, so another process has created it
-            with suppress(RunLost):  # another attempt came in between
+            with suppress(RunLost, NotFound):  # another attempt, or a deletion, came in between
                 stored = await self._continue(run.id, await read_attempts(self._backend, run.id, revision))
                 return bind_header(self._backend, self._header, run, stored)
 

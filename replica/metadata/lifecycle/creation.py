@@ -5,13 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 
-import msgspec
-
 from replica.metadata.backend import Backend
 from replica.metadata.errors import NotFound
 from replica.metadata.lifecycle.experiments import ensure_experiment
 from replica.metadata.lifecycle.records import Begin
 from replica.metadata.lifecycle.states import write_run
+from replica.metadata.lifecycle.trash import revive_experiments
 from replica.metadata.model import (
     EXPERIMENT,
     RUNNING,
@@ -58,14 +57,18 @@ async def create_run(
             properties=begin.properties,
             custom=begin.custom,
             state=RUNNING,
+            create_time_ms=begin.time_ms,
         )
-        created = msgspec.structs.replace(created, create_time_ms=begin.time_ms or created.create_time_ms)
         await write_run(backend, txn, None, created, lease=lease)
         for role, artifact in begin.inputs:
             await backend.types.expect_kind(artifact, "artifact")
             await backend.writer.link(txn, "input", artifact, created.id, role)
-        for each in begin.contexts:
-            context = await ensure_experiment(backend, txn, each, experiments[each]) if isinstance(each, str) else each
+        contexts = [
+            await ensure_experiment(backend, txn, each, experiments[each]) if isinstance(each, str) else each
+            for each in begin.contexts
+        ]
+        await revive_experiments(backend, txn, contexts)
+        for context in contexts:
             await backend.types.expect_kind(context, "context")
             await backend.writer.link(txn, "member", created.id, context)
         if begin.parent is not None:

@@ -28,10 +28,14 @@ async def experiments_at(backend: Backend, edges: Iterable[KeyValue], revision: 
     return list((await experiments_among(backend, (trailing_id(edge.key) for edge in edges), revision)).values())
 
 
+async def read_contexts(backend: Backend, txn: TransactionBuilder, identity: int) -> list[int]:
+    """Return the ids of an object's contexts, and require that it has no others at commit."""
+    return [trailing_id(edge.key) for edge in await txn.get_prefix(backend.keys.edges_of(identity, EdgeCode.CONTEXTS))]
+
+
 async def experiments_of(backend: Backend, txn: TransactionBuilder, identity: int) -> list[Context]:
     """Return an object's experiments, and require that it is not moved before the commit."""
-    edges = await txn.get_prefix(backend.keys.edges_of(identity, EdgeCode.CONTEXTS))
-    return await experiments_at(backend, edges, txn.revision)
+    return list((await experiments_among(backend, await read_contexts(backend, txn, identity), txn.revision)).values())
 
 
 async def read_artifact_uri(backend: Backend, run: Execution, revision: int) -> str:

@@ -15,10 +15,11 @@ import msgspec
 from replica.client import Put
 from replica.metadata.backend import Backend
 from replica.metadata.errors import RunLost, WrongState, resumed_elsewhere
+from replica.metadata.lifecycle.experiments import read_contexts
 from replica.metadata.lifecycle.states import read_run, write_state
+from replica.metadata.lifecycle.trash import revive
 from replica.metadata.metrics.names import is_system_metric
-from replica.metadata.model import COMPLETE, RUNNING, Execution
-from replica.metadata.storage.keys import EdgeCode, trailing_id
+from replica.metadata.model import COMPLETE, RUNNING, Execution, is_deleted
 from replica.metadata.storage.transaction import TransactionBuilder
 
 NO_FENCE: Final = 0
@@ -61,9 +62,7 @@ async def resume_run(
             await extend(txn)
         if before.state == COMPLETE and not reopen:
             raise already_complete(before)
-        contexts = [
-            trailing_id(item.key) for item in await txn.get_prefix(backend.keys.edges_of(identity, EdgeCode.CONTEXTS))
-        ]
+        contexts = await read_contexts(backend, txn, identity)
         earlier = await txn.get(key)
         versions[txn.revision] = 1 if earlier is None else earlier.version + 1
         steps = [step] if step is not None else []
@@ -71,9 +70,8 @@ async def resume_run(
             steps.append(int(earlier.value))  # an earlier truncation is unfinished
         truncate_at = min(steps, default=None)
         txn.put(key, b"" if truncate_at is None else b"%d" % truncate_at)
-        return await write_state(
-            backend, txn, before, msgspec.structs.replace(before, state=RUNNING, error=""), lease=lease
-        )
+        after = msgspec.structs.replace(await revive(backend, txn, before, contexts), state=RUNNING, error="")
+        return await write_state(backend, txn, before, after, lease=lease)
 
     execution = await backend.db.transact("resume execution", build, prefetch=(backend.keys.object(identity), key))
     fence = execution.revision
@@ -86,7 +84,10 @@ async def resume_run(
 
 def already_complete(run: Execution) -> WrongState:
     """Return the error for resuming a complete run."""
-    return WrongState(f"{run.label} is {COMPLETE}, so it cannot be resumed; pass reopen=True to continue it anyway")
+    deleted = ". It is marked as deleted: to start anew, delete it permanently" if is_deleted(run) else ""
+    return WrongState(
+        f"{run.label} is {COMPLETE}, so it cannot be resumed; pass reopen=True to continue it anyway{deleted}"
+    )
 
 
 async def next_step(backend: Backend, identity: int) -> int:

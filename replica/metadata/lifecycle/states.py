@@ -9,16 +9,21 @@ from msgspec.structs import replace
 from replica.metadata.backend import Backend
 from replica.metadata.errors import InvalidValue, RunLost, resumed_elsewhere
 from replica.metadata.lifecycle.records import End, Header
+from replica.metadata.lifecycle.trash import revive
 from replica.metadata.model import (
     COMPLETE,
+    END_TIME,
     FAILED,
     LEASE_ENDED,
     RUN_TYPE,
     RUNNING,
+    SCHEDULED,
     Execution,
+    is_deleted,
     now_ms,
 )
 from replica.metadata.objects.writer import updated_object
+from replica.metadata.properties import merge_properties
 from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.transaction import TransactionBuilder
 
@@ -89,7 +94,8 @@ async def reclaim_run(backend: Backend, header: Header, lease: int) -> None:
         before = await require_owned_run(backend, txn, header)
         if not is_unfinished(before):
             raise RunLost(f"execution {header.id} is {before.state}")
-        await write_state(backend, txn, before, replace(before, state=RUNNING, error=""), lease=lease)
+        after = await revive(backend, txn, before) if is_deleted(before) else before
+        await write_state(backend, txn, before, replace(after, state=RUNNING, error=""), lease=lease)
 
     await backend.db.transact("reclaim execution", build, prefetch=run_keys(backend, header.id))
 
@@ -111,6 +117,8 @@ async def write_result(
     typedef = await backend.types.type_in(txn, "execution", before.type)
     changes = {"properties": properties, "custom": end.custom}
     after = updated_object(typedef, before, changes, state=end.state, error=end.error)
+    if end.state == COMPLETE and is_deleted(before) and not await _is_leased(backend, txn, before):
+        after = await revive(backend, txn, after)  # it looked like a failure until now
     await write_state(backend, txn, before, after, time_ms=end.time_ms)
     return True
 
@@ -143,16 +151,28 @@ async def end_run(
 
 
 async def report_state(backend: Backend, txn: TransactionBuilder, before: Execution, after: Execution) -> Execution:
-    """Write a run whose state comes from a client without a lease, such as MLflow's. It may reopen an ended run."""
+    """Write a run whose state comes from a client without a lease, such as MLflow's. It may reopen an ended run.
+
+    It cannot complete a run that a live process holds: a logger inside that process reports only its own end.
+    """
+    if (before.state, after.state) == (RUNNING, COMPLETE) and await _is_leased(backend, txn, before):
+        return await backend.writer.replace(txn, before, replace(before, name=after.name))
     is_held = after.state == RUNNING and await txn.get(backend.keys.run_markers(before.id)[1]) is not None
     return await write_run(backend, txn, before, after, lease=None if is_held else UNLEASED)
+
+
+async def _is_leased(backend: Backend, txn: TransactionBuilder, run: Execution) -> bool:
+    liveness = await txn.get(backend.keys.run_markers(run.id)[1])
+    return liveness is not None and bool(liveness.lease)
 
 
 async def write_state(
     backend: Backend, txn: TransactionBuilder, before: Execution, after: Execution, *, lease: int = 0, time_ms: int = 0
 ) -> Execution:
     """Write a state that the run has had since ``time_ms``, or from now on. See `write_run`."""
-    return await write_run(backend, txn, before, replace(after, update_time_ms=time_ms or now_ms()), lease=lease)
+    custom = merge_properties(after.custom, dict.fromkeys((END_TIME, SCHEDULED)))  # they describe an earlier state
+    after = replace(after, custom=custom, update_time_ms=time_ms or now_ms())
+    return await write_run(backend, txn, before, after, lease=lease)
 
 
 async def write_run(

@@ -281,6 +281,7 @@ def new_object(
     external_id: str | None = None,
     properties: Mapping[str, Any] | None = None,
     custom: Mapping[str, Any] | None = None,
+    create_time_ms: int = 0,
     **more: Any,
 ) -> O:
     """Validate the fields of a new object and construct it."""
@@ -295,7 +296,7 @@ def new_object(
         external_id=None if external_id is None else validate_name("an external id", external_id),
         properties=merge_properties({}, validate_properties(typedef, properties)),
         custom=validate_custom(custom),
-        create_time_ms=time_ms,
+        create_time_ms=create_time_ms or time_ms,
         update_time_ms=time_ms,
         **more,
     )

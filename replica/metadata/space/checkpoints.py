@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from fnmatch import fnmatchcase
 
-from replica.metadata.model import FILE_TYPE, MODEL_TYPE, PURGED, Artifact
+from replica.metadata.model import FILE_TYPE, MODEL_TYPE, PURGED, Artifact, late_attempt
 from replica.metadata.storage.file_paths import enclosing_paths
 
 
@@ -16,7 +16,7 @@ def superseded(outputs: Iterable[Artifact], keep: int, pattern: str | None) -> l
     the versions of each model that matches. The files of a directory that matches count as one checkpoint.
     """
     series: dict[str | int, list[Artifact]] = {}
-    for output in sorted(outputs, key=lambda output: (output.create_time_ms, output.created)):
+    for output in sorted(outputs, key=lambda output: (output.create_time_ms, late_attempt(output), output.created)):
         name = output.name or ""
         if output.state == PURGED:
             continue
@@ -27,7 +27,9 @@ def superseded(outputs: Iterable[Artifact], keep: int, pattern: str | None) -> l
     ids: list[int] = []
     for by_time in series.values():
         # The orders differ if a run was resumed under another clock, or MLflow's client has overwritten a file.
-        by_commit = sorted(by_time, key=lambda output: output.created if output.asset else output.revision)
+        in_order = [output for output in by_time if not late_attempt(output)]
+        commits = iter(sorted(in_order, key=lambda output: output.created if output.asset else output.revision))
+        by_commit = [output if late_attempt(output) else next(commits) for output in by_time]
         kept = _last(by_time, keep, pattern) | _last(by_commit, keep, pattern)
         ids += [output.id for output in by_time if output.id not in kept]
     return ids

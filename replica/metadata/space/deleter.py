@@ -4,22 +4,24 @@ from __future__ import annotations
 
 import os
 from collections.abc import AsyncIterator, Mapping, Sequence
-from typing import Any, Protocol, get_args
+from typing import Any, Final, Protocol, get_args
 
 from replica.client.errors import SynodError
 from replica.metadata.arguments import as_int, as_text, id_of, one_of
 from replica.metadata.backend import Backend
-from replica.metadata.errors import InvalidValue, missing_object
+from replica.metadata.errors import InvalidValue, logger, missing_object
 from replica.metadata.model import AnyObject, Artifact, Kind, Ref
 from replica.metadata.space.checkpoints import superseded
 from replica.metadata.space.collector import FileCollector, Policy
 from replica.metadata.space.executor import PlanExecutor, Selector
-from replica.metadata.space.planner import Keep, Scope
+from replica.metadata.space.planner import Keep, Refuse, Scope
 from replica.metadata.space.reports import Deletion
 from replica.metadata.storage.addresses import root_uri
 from replica.metadata.storage.database import reclaiming
 from replica.metadata.storage.file_paths import to_location
 from replica.metadata.storage.keys import EdgeCode
+
+PURGED_SHOWN: Final = 5
 
 
 class Search(Protocol):
@@ -40,19 +42,23 @@ class Deleter:
         *,
         cascade: bool = False,
         keep: Keep = "nothing",
+        refuse: Refuse = "nothing",
         dry_run: bool = False,
         remove_files: bool = True,
         storage_options: Mapping[str, Any] | None = None,
     ) -> Deletion:
         """Permanently delete a run, a context, or an artifact that is not a version, with its points and files.
 
-        A run takes the files and models that it logged with it; the versions of models are purged. Files that cannot
-        be removed now are reported, and left to `gc`. An interrupted call can be repeated.
+        A run takes the files and models that it logged with it; the versions of models are purged, with a warning
+        unless ``cascade`` is set. Files that cannot be removed now are reported, and left to `gc`. An interrupted call
+        can be repeated.
 
         Args:
             cascade: also delete a context's runs, traces and child contexts, a run's child runs, and declared outputs.
             keep: ``"used"`` spares the outputs that have an alias, a stage, or a consumer or dependant that stays.
                 ``"models"`` spares those and all models.
+            refuse: ``"models"`` raises `Referenced` instead of purging or deleting a run's models, and ``"outputs"``
+                for a run with any output.
             dry_run: change nothing, and return what would happen.
             remove_files: if False, leave the files to `gc`, which waits for its grace period.
             storage_options: passed to fsspec.
@@ -71,7 +77,7 @@ class Deleter:
             return [identity]
 
         policy = default_policy(storage_options) if remove_files else None
-        return await delete_selection(self._backend, select, _scope(cascade, keep), policy, dry_run=dry_run)
+        return await self._delete(select, _scope(cascade, keep, refuse), policy, dry_run=dry_run)
 
     async def delete_all(
         self,
@@ -82,6 +88,7 @@ class Deleter:
         at: int | None = None,
         cascade: bool = False,
         keep: Keep = "nothing",
+        refuse: Refuse = "nothing",
         dry_run: bool = False,
         remove_files: bool = True,
         storage_options: Mapping[str, Any] | None = None,
@@ -102,7 +109,19 @@ class Deleter:
             return [identity for identity in await matches(revision) if confirmed is None or identity in confirmed]
 
         policy = default_policy(storage_options) if remove_files else None
-        return await delete_selection(self._backend, select, _scope(cascade, keep), policy, dry_run=dry_run)
+        return await self._delete(select, _scope(cascade, keep, refuse), policy, dry_run=dry_run)
+
+    async def _delete(self, select: Selector, scope: Scope, policy: Policy | None, *, dry_run: bool) -> Deletion:
+        report = await delete_selection(self._backend, select, scope, policy, dry_run=dry_run)
+        if report.purged and not (scope.cascade or dry_run):
+            shown, more = [*report.purged.values()][:PURGED_SHOWN], len(report.purged) - PURGED_SHOWN
+            logger.warning(
+                'the deletion has also purged %s%s. keep="models" (--keep models) spares versions, and refuse="models" '
+                "(--refuse models) deletes no run that has one",
+                ", ".join(map(repr, shown)),
+                f" and {more} more" if more > 0 else "",
+            )
+        return report
 
     async def prune(
         self,
@@ -214,5 +233,5 @@ async def _delete_traces(backend: Backend, policy: Policy | None, report: Deleti
         report.errors.append(f"the traces are left to synod md gc: {error.reason}")
 
 
-def _scope(cascade: bool, keep: Keep) -> Scope:
-    return Scope(cascade, one_of(keep, "keep", get_args(Keep)))
+def _scope(cascade: bool, keep: Keep, refuse: Refuse) -> Scope:
+    return Scope(cascade, one_of(keep, "keep", get_args(Keep)), refuse=one_of(refuse, "refuse", get_args(Refuse)))

@@ -157,10 +157,10 @@ class GarbageCollector:
         async for obj in self._objects(lambda typedef: typedef.kind == "execution" or typedef.name in names, revision):
             if (deleted_ms := _deleted_ms(obj)) is None:
                 continue
-            if policy.before_ms is None or deleted_ms <= policy.before_ms:
-                due.append(obj.id)
-            else:
+            if policy.before_ms is not None and deleted_ms > policy.before_ms:
                 report.kept[obj.id] = f"{obj.label} was marked as deleted within the grace period"
+            else:
+                due.append(obj.id)
         return due
 
     async def _superseded(self, keep: int, pattern: str | None, revision: int) -> list[int]:

@@ -13,6 +13,7 @@ from replica.client import Range
 from replica.kv.operations import prefix_end
 from replica.metadata.backend import Backend
 from replica.metadata.errors import MetadataError, WrongState, referenced
+from replica.metadata.lifecycle.attempts import is_resumed_since_deletion
 from replica.metadata.model import (
     DATASET_REFERENCE_TYPE,
     DELETED_PROPERTY,
@@ -28,6 +29,7 @@ from replica.metadata.model import (
     Artifact,
     Context,
     Execution,
+    is_deleted,
 )
 from replica.metadata.objects.file_registry import path_of
 from replica.metadata.objects.tags import decode_tag
@@ -36,6 +38,7 @@ from replica.metadata.storage.keys import ALIAS, EdgeCode, trailing_id, type_num
 from replica.metadata.storage.trace_keys import TraceKeys
 
 Keep: TypeAlias = Literal["nothing", "used", "models"]
+Refuse: TypeAlias = Literal["nothing", "models", "outputs"]
 
 _LOGGED_TYPES: Final = frozenset({FILE_TYPE, MODEL_TYPE, LOGGED_MODEL_TYPE})
 _EXPERIMENT_TYPES: Final = frozenset({FILE_TYPE, LOGGED_MODEL_TYPE, DATASET_REFERENCE_TYPE})
@@ -48,6 +51,7 @@ class Scope(NamedTuple):
     keep: Keep = "nothing"
     sweep: bool = False
     """For garbage collection: spare a target that cannot go, purge one that is a version, and leave child runs."""
+    refuse: Refuse = "nothing"
 
 
 class Node(msgspec.Struct):
@@ -60,6 +64,8 @@ class Node(msgspec.Struct):
     stage: str | None = None
     live: bool = False
     has_traces: bool = False
+    trained_since_deletion: bool = False
+    """A client of an earlier release, which leaves the mark of a soft deletion, has resumed it."""
 
     def neighbours(self, *codes: bytes) -> list[int]:
         """Return the ids at the other ends of the edges with these codes."""
@@ -230,6 +236,14 @@ class Planner:
             return WrongState(f"{label} is a version: archive and purge it instead, which preserves lineage")
         if scope.sweep and step.owners and not isinstance(obj, Artifact) and DELETED_PROPERTY not in obj.custom:
             return WrongState(f"{label} is not marked as deleted")
+        if node.trained_since_deletion:
+            return WrongState(
+                f"{label} was resumed after it was marked as deleted: restore it, or delete it permanently"
+            )
+        if products := self._refused_outputs(node):
+            return referenced(
+                label, products, remedy=f"refuse={scope.refuse!r} (--refuse) forbids deleting it with them"
+            )
         if version := self._mounted.get(obj.id):
             return referenced(label, [f"{version}, which was registered from it"], remedy="purge that version first")
         if users := self._users(node):
@@ -244,6 +258,13 @@ class Planner:
         ]
         parts += ["its traces"] if node.has_traces else []
         return referenced(label, parts, remedy="cascade=True (--cascade) deletes them too") if parts else None
+
+    def _refused_outputs(self, node: Node) -> list[str]:
+        outputs = [] if self._scope.refuse == "nothing" else self._at(node, EdgeCode.OUTPUTS)
+        if self._scope.refuse == "models":
+            models = (MODEL_TYPE, LOGGED_MODEL_TYPE)
+            outputs = [output for output in outputs if output.obj.type in models and output.obj.id in self._steps]
+        return [f"{output.obj.label}, which it produced" for output in outputs if not output.is_purged]
 
     def _keep(self, node: Node, reason: str) -> None:
         self.kept[node.obj.id] = f"{node.obj.label} {reason}"
@@ -282,6 +303,10 @@ class Planner:
                 first = TraceKeys(keys).entry(obj.id)
                 (page,) = await db.fetch_pages([Range(first, prefix_end(first), 1, keys_only=True, revision=revision)])
                 node.has_traces = bool(page.items)
+        marked = [obj for obj in objects if self._scope.sweep and isinstance(obj, Execution) and is_deleted(obj)]
+        resumed = await asyncio.gather(*(is_resumed_since_deletion(self._backend, run, revision) for run in marked))
+        for run, is_resumed in zip(marked, resumed, strict=True):
+            self._nodes[run.id].trained_since_deletion = is_resumed
         markers = await db.fetch_all([keys.run_markers(node.obj.id)[1] for node in running], revision)
         for node, marker in zip(running, markers, strict=True):
             # MLflow's runs have no lease, and stay running for ever if their process dies.

@@ -31,7 +31,7 @@ from replica.client.errors import (
 from replica.client.ranges import FEW_KEYS, PAGE_KEYS
 from replica.kv.operations import DeleteRange, Got, Ranged, Transacted, Transaction, prefix_end
 from replica.metadata.arguments import as_int, as_text, storable_text
-from replica.metadata.errors import InvalidValue, NeedsTotalOrder, UnknownProperty, WrongLayout
+from replica.metadata.errors import InvalidValue, NeedsTotalOrder, UnknownProperty, WrongLayout, logger
 from replica.metadata.model import Artifact, AuditRecord, Context, Execution, now_ms
 from replica.metadata.storage.codec import encode
 from replica.metadata.storage.keys import FIRST_LAYOUT, LAYOUT, LAYOUT_2, LAYOUT_3, NONCE_BIT, Keys, trailing_id
@@ -432,6 +432,8 @@ class _Call(Generic[R]):
         assert isinstance(response, Transacted)
         self._db.observe(response.revision)
         if response.succeeded:
+            for warning in txn.warnings:
+                logger.warning("%s", warning)
             return result, response.revision
         self.failed_at = response.revision
         return self._outcome(next((got.item for got in response.results if isinstance(got, Got)), None))

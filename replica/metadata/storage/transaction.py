@@ -67,6 +67,8 @@ class TransactionBuilder:
         """The action in the audit record."""
         self.created: set[int] = set()
         """The objects that it creates."""
+        self.warnings: list[str] = []
+        """Logged if it commits."""
         self._conditions: dict[Condition, None] = {}
         self._writes: dict[bytes, Put | Delete | Add] = {}
         self._deleted_ranges: list[DeleteRange] = []

@@ -13,12 +13,12 @@ from msgspec.structs import replace
 
 from replica.metadata.backend import Backend
 from replica.metadata.errors import resumed_elsewhere
-from replica.metadata.lifecycle.attempts import SUPERSEDED, read_attempts
+from replica.metadata.lifecycle.attempts import SUPERSEDED, place_late_outputs, read_attempts
 from replica.metadata.lifecycle.records import End, Header
 from replica.metadata.metrics.names import is_system_metric
 from replica.metadata.metrics.rows import Chunk
 from replica.metadata.metrics.series import STEP_MAX
-from replica.metadata.model import Artifact
+from replica.metadata.model import LATE_PROPERTY, Artifact
 from replica.metadata.objects.params import read_params
 from replica.metadata.storage.keys import EdgeCode
 from replica.metadata.tracking.recorder import SIGNAL_TAG
@@ -42,6 +42,9 @@ class Backfill(msgspec.Struct, frozen=True, kw_only=True):
     files: set[str]
     directory: str
     """Where the files and models go whose names later attempts have used."""
+    attempt_ms: int
+    create_time_ms: int
+    """Together they place its files and models among those of the other attempts."""
     report: Callable[[str], object]
     conflicts: set[str] = set()
     """The metrics for which a different stored value has been reported."""
@@ -78,10 +81,11 @@ class Backfill(msgspec.Struct, frozen=True, kw_only=True):
                 return Params({name: value for name, value in values.items() if name not in self.params})
             case Tags(values):
                 return Tags({name: value for name, value in values.items() if name not in self.tags})
-            case LoggedFile(name) if name in self.files:  # it must not become the latest checkpoint
-                return replace(record, name=f"{self.directory}/{name}", model=False, aliases=[], keep=0)
-            case LoggedFile():
-                return replace(record, keep=0)
+            case LoggedFile(name):
+                late = replace(record, keep=0, properties=record.properties | {LATE_PROPERTY: self.attempt_ms})
+                if name in self.files:  # it must not become the latest checkpoint
+                    return replace(late, name=f"{self.directory}/{name}", model=False, aliases=[])
+                return late
             case End():
                 return Tags({})
         return record
@@ -94,11 +98,12 @@ async def plan_backfill(backend: Backend, header: Header, report: Callable[[str]
     run, owner = header.id, header.attempt.owner
     (fence,), revision = await backend.db.snapshot([backend.keys.fence(run)])
     attempts = await read_attempts(backend, run, revision)
-    later = next((attempts[at + 1 :] for at, attempt in enumerate(attempts) if attempt.key == owner), [])
-    if not later:
+    position = next((at for at, attempt in enumerate(attempts) if attempt.key == owner), len(attempts))
+    if not (later := attempts[position + 1 :]):
         return None
     end_step = min((attempt.step for attempt in later if attempt.step is not None), default=math.inf)
     outputs = await backend.reader.neighbours(run, EdgeCode.OUTPUTS, revision, Artifact)
+    create_time_ms, newer = place_late_outputs(attempts[position], later, outputs)
     return Backfill(
         backend=backend,
         run=run,
@@ -109,6 +114,8 @@ async def plan_backfill(backend: Backend, header: Header, report: Callable[[str]
         accepts_points=later[0].step is not None or header.turn == SUPERSEDED,
         params=set((await read_params(backend.db, [run], revision))[run]),
         tags={SIGNAL_TAG, *(await backend.tags.tags_at([run], revision))[run]},
-        files={output.name.rpartition("@")[0] if output.asset else output.name for output in outputs if output.name},
+        files={output.name.rpartition("@")[0] if output.asset else output.name for output in newer if output.name},
+        attempt_ms=attempts[position].time_ms,
+        create_time_ms=create_time_ms,
         directory=f"attempt-{owner[:8]}",
     )

@@ -384,6 +384,7 @@ class Uploader:
             await backend.types.define_built_in(MODEL_TYPE if record.model else FILE_TYPE)
             backend.writer.add_root(stored.location)
             fields = {name: getattr(stored, name) for name in ("uri", "digest", "external_id", "properties")}
+            fields["create_time_ms"] = 0 if self.backfill is None else self.backfill.create_time_ms
             action, aliases = ("log model", stored.aliases) if stored.model else ("log artifact", None)
             return action, lambda txn: backend.models.write_output(txn, run, stored.name, aliases, **fields)
 

@@ -226,7 +226,7 @@ WRITES = {
     "log_metrics": Call(1, 1, 1, lambda s: s.md.log_metrics(s.failed, {"loss": [(0, 1.0)]})),
     "log_params": Call(1, 1, 1, lambda s: s.md.log_params(s.failed, {"lr": 0.1})),
     "execution": Call(
-        4, 7, 11, lambda s: enter_and_leave(s.md.execution("Train", inputs=[s.data], context="e", ttl_s=TTL_S))
+        4, 8, 12, lambda s: enter_and_leave(s.md.execution("Train", inputs=[s.data], context="e", ttl_s=TTL_S))
     ),
     "resume": Call(6, 11, 18, lambda s: enter_and_leave(s.md.resume(s.failed, ttl_s=TTL_S))),
     "cancel": Call(1, 2, 5, lambda s: s.md.cancel(s.running.id)),

@@ -37,7 +37,7 @@ def train(s, where):
 @pytest.mark.parametrize(
     ("rounds", "requests", "call"),
     [
-        (7, 38, train),
+        (7, 39, train),
         (1, 9, lambda _, where: synod.set_alias("m@production", 1, **where)),
         (1, 6, lambda _, where: synod.download("m@1", **where)),
     ],

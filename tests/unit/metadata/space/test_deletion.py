@@ -148,3 +148,25 @@ async def test_the_last_checkpoint_stays_although_its_host_has_a_slow_clock(md, 
         monkeypatch.setattr("replica.metadata.objects.writer.now_ms", lambda: 1000)
         await run.log_artifact(b"new", "last.pt", keep=1)
     assert b"new" in contents(root)
+
+
+async def test_versions_that_are_purged_unasked_draw_a_warning(md, caplog):
+    await md.delete((await train(md)).id, dry_run=True)
+    await md.delete((await train(md)).id, cascade=True)
+    await md.delete((await train(md)).id, keep="models")
+    assert not caplog.text
+    await md.delete((await train(md)).id)
+    assert "synod.model:net@4" in caplog.text
+
+
+@pytest.mark.parametrize("cascade", [False, True])
+async def test_a_deletion_can_refuse_runs_with_models_or_with_any_output(md, cascade):
+    run = await train(md)
+    for refuse in ("models", "outputs"):
+        with pytest.raises(Referenced, match="which it produced"):
+            await md.delete_all("synod.run", "id > 0", refuse=refuse, cascade=cascade)
+    assert fetch(await md.get(run.model)) == b"weights"
+    await md.purge(await md.archive(run.model))
+    with pytest.raises(Referenced, match="which it produced"):
+        await md.delete(run.id, refuse="outputs", cascade=cascade)
+    assert run.id in (await md.delete(run.id, refuse="models", cascade=cascade)).deleted
