@@ -7,6 +7,9 @@ was sent. Every error says what happened, whether it may have taken effect, and 
 
 from __future__ import annotations
 
+import logging
+from typing import Final
+
 from replica.client.errors import (
     Compacted,
     Conflict,
@@ -17,6 +20,8 @@ from replica.client.errors import (
     TooLarge,
     Unsupported,
 )
+
+logger: Final = logging.getLogger("synod.metadata")
 
 
 class MetadataError(NotCommitted):
@@ -111,7 +116,7 @@ class CyclicParent(MetadataError):
 
 
 class AliasMoved(MetadataError, Conflict):
-    """An alias does not point at the expected artifact. ``current`` is its target, or None if it is unset."""
+    """An alias or stage does not point at the expected artifact. ``current`` is its target, or None if it is unset."""
 
     advice = "resolve the alias again and retry"
 

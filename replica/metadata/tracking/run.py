@@ -87,6 +87,13 @@ class Run:
         return self._role.header.ref
 
     @property
+    def mlflow_id(self) -> str:
+        """The 32 hexadecimal digits by which MLflow's API knows the run. Native calls accept them too."""
+        if self._role.execution is None and (begin := self._role.header.begin) and begin.external_id:
+            return begin.external_id
+        return self.execution.mlflow_id
+
+    @property
     def type(self) -> str:
         """The name of the run's type."""
         return ((self._last_role and self._last_role.execution) or self._spec.begin).type

@@ -79,6 +79,11 @@ class SyncRun:
         return self._started.ref
 
     @property
+    def mlflow_id(self) -> str:
+        """See `Run.mlflow_id`."""
+        return self._started.mlflow_id
+
+    @property
     def held(self) -> bool:
         """See `Run.held`."""
         return self._started.held
