@@ -3,9 +3,9 @@
 A curve may have millions of points. `downsample` splits it into buckets of equal size and keeps the first, last,
 minimum and maximum of each (the M4 method), so no peak disappears. Smoothing uses all points, before downsampling.
 
-In layout 3 a long curve is read already in buckets (`replica.metadata.metrics.envelopes`), and smoothing uses their
-means. Earlier layouts have immutable chunks, whose names show what changed, so a cached curve is reread from the first
-affected step. The names are read with the visitor's permissions before anything is served from the cache.
+A long curve is read already in buckets (`replica.metadata.metrics.envelopes`), and smoothing uses their means. A curve
+that has no outline is cached, and reread from the first step that has changed. What has changed is read with the
+visitor's permissions before anything is served from the cache.
 """
 
 from __future__ import annotations
@@ -25,8 +25,7 @@ import msgspec
 
 from replica.metadata import AsyncMetadata, Point
 from replica.metadata.metrics.envelopes import Bucket
-from replica.metadata.metrics.series import STEP_MAX
-from replica.metadata.storage.keys import WINDOW_STEPS, window_of
+from replica.metadata.metrics.series import Outline
 
 DRAWN_MAX: Final = 2000
 """The most points of one curve that are sent to a page."""
@@ -52,7 +51,7 @@ class Curve:
         self.steps = array("q")
         self.values = array("d")
         self.times = array("q")
-        self.chunks: frozenset[bytes] = frozenset()
+        self.records: frozenset[bytes] = frozenset()
         self.buckets: Sequence[Bucket] = ()
         self.lock = asyncio.Lock()
 
@@ -128,12 +127,10 @@ class CurveCache:
     async def read(self, metadata: AsyncMetadata, identity: int, name: str, revision: int) -> AsyncIterator[Curve]:
         """Yield a metric as of a revision. It is valid until the block ends."""
         series = metadata.backend.series
-        chunks, outline = await asyncio.gather(
-            _chunk_names(metadata, identity, name, revision), series.outline(identity, name, revision)
-        )
+        outline = await series.outline(identity, name, revision)
         if outline.points or outline.buckets:
             curve = Curve()
-            if chunks:  # the store is being upgraded
+            if outline.omitted:  # the store is being upgraded
                 async for batch in series.batches(identity, name, revision):
                     curve.extend(batch)
             else:
@@ -145,7 +142,7 @@ class CurveCache:
         curve = self._curves.setdefault(key, Curve())
         self._curves.move_to_end(key)
         async with curve.lock:
-            await _refresh(curve, chunks, partial(series.batches, identity, name, revision))
+            await _refresh(curve, outline, partial(series.batches, identity, name, revision))
             yield curve
         self._evict()
 
@@ -155,23 +152,16 @@ class CurveCache:
             total -= len(self._curves.popitem(last=False)[1].steps)
 
 
-async def _chunk_names(metadata: AsyncMetadata, identity: int, name: str, revision: int) -> frozenset[bytes]:
-    begin = metadata.keys.metric(identity, name)
-    pages = metadata.scan_prefix(begin, revision, keys_only=True)
-    return frozenset([item.key[len(begin) :] async for page in pages for item in page])
-
-
-async def _refresh(curve: Curve, chunks: frozenset[bytes], read: Callable[[int], AsyncIterator[list[Point]]]) -> None:
-    """Bring a cached curve up to these chunks, given a function that reads from a step on."""
-    changed = chunks ^ curve.chunks
-    if not changed:
+async def _refresh(curve: Curve, outline: Outline, read: Callable[[int], AsyncIterator[list[Point]]]) -> None:
+    """Bring a cached curve up to the records that an outline omits, given a function that reads from a step on."""
+    if outline.omitted == curve.records:
         return
-    first = max(-STEP_MAX, window_of(min(changed)) * WINDOW_STEPS)
+    first = outline.changed_from(curve.records)
     curve.truncate(first)
-    curve.chunks = frozenset()  # if the read below fails, the next refresh starts over
+    curve.records = frozenset()  # if the read below fails, the next refresh starts over
     async for batch in read(first):
         curve.extend(batch)
-    curve.chunks = chunks
+    curve.records = outline.omitted
 
 
 async def _draw_long_curve(

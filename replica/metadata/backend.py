@@ -10,7 +10,8 @@ from replica.metadata.assets.models import ModelStore
 from replica.metadata.assets.references import Resolver
 from replica.metadata.assets.renaming import AssetRenamer
 from replica.metadata.assets.versions import AssetStore
-from replica.metadata.metrics.conversion import ChunkConverter
+from replica.metadata.metrics.appender import Appender
+from replica.metadata.metrics.chunks import ChunkStore
 from replica.metadata.metrics.merger import Merger
 from replica.metadata.metrics.points import PointStore
 from replica.metadata.metrics.series import SeriesReader
@@ -50,14 +51,15 @@ class Backend:
             aliases=self.aliases,
             renamer=self.renamer,
         )
-        self.summaries = SummaryStore(db)
-        self.series = SeriesReader(db, self.summaries.tails)
-        self.merger = Merger(db, self.summaries)
-        self.converter = ChunkConverter(db, self.summaries)
-        self.point_space = PointSpace(db, self.summaries)
-        self.points = PointStore(db, self.summaries, self.series, self.merger)
-        self.truncator = PointTruncator(db, self.points, self.summaries, self.merger, self.converter)
-        self.deleter = ObjectDeleter(db, self.types, self.writer, self.tags, self.summaries)
+        self.chunks = ChunkStore(db)
+        self.summaries = SummaryStore(db, self.chunks.summarized_revision)
+        self.series = SeriesReader(db, self.summaries.tails, self.chunks)
+        self.merger = Merger(db, self.summaries.tails)
+        self.appender = Appender(db, self.chunks, self.summaries, self.series, self.merger)
+        self.point_space = PointSpace(db)
+        self.points = PointStore(db, self.appender, self.summaries, self.series, self.chunks)
+        self.truncator = PointTruncator(db, self.points, self.merger, self.chunks)
+        self.deleter = ObjectDeleter(db, self.types, self.writer, self.tags, self.point_space)
 
 
 class BackendOwner(Protocol):

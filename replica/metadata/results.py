@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from array import array
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from datetime import UTC, datetime
+from functools import wraps
 from typing import TYPE_CHECKING, Any, SupportsIndex, overload
 
 import msgspec
@@ -139,56 +141,6 @@ class Summaries(dict[int, dict[str, MetricSummary]]):
         return tables.html_table(_metric_rows(self))
 
 
-class PackedPoints(Sequence[Point]):
-    """Points in three arrays, at 24 bytes each. It compares, slices and concatenates like a tuple of them."""
-
-    def __init__(self) -> None:
-        self.steps, self.values, self.times = array("q"), array("d"), array("q")
-
-    def extend(self, points: Sequence[Point]) -> None:
-        """Append points."""
-        if isinstance(points, PackedPoints):
-            self.steps += points.steps
-            self.values += points.values
-            self.times += points.times
-        else:
-            self.steps.fromlist([point.step for point in points])
-            self.values.fromlist([point.value for point in points])
-            self.times.fromlist([point.time_ms for point in points])
-
-    def __len__(self) -> int:
-        return len(self.steps)
-
-    def __iter__(self) -> Iterator[Point]:
-        return map(Point, self.steps, self.values, self.times)
-
-    @overload
-    def __getitem__(self, index: int) -> Point: ...
-
-    @overload
-    def __getitem__(self, index: slice) -> tuple[Point, ...]: ...
-
-    def __getitem__(self, index: int | slice) -> Point | tuple[Point, ...]:
-        if isinstance(index, slice):
-            return tuple(map(Point, self.steps[index], self.values[index], self.times[index]))
-        return Point(self.steps[index], self.values[index], self.times[index])
-
-    def __eq__(self, other: object) -> bool:
-        return isinstance(other, tuple | PackedPoints) and tuple(self) == tuple(other)
-
-    def __hash__(self) -> int:
-        return hash(tuple(self))
-
-    def __add__(self, other: Iterable[Point]) -> tuple[Point, ...]:
-        return (*self, *other)
-
-    def __radd__(self, other: Iterable[Point]) -> tuple[Point, ...]:
-        return (*other, *self)
-
-    def __repr__(self) -> str:
-        return f"<{len(self)} points>"
-
-
 class Curve(msgspec.Struct, frozen=True, kw_only=True):
     """All points of one metric of one object."""
 
@@ -197,10 +149,60 @@ class Curve(msgspec.Struct, frozen=True, kw_only=True):
     points: tuple[Point, ...]
 
 
+@dataclass(init=False, repr=False, eq=False)
+class PackedCurve:
+    """Stands in for a `Curve` inside `Curves`, with its points in three arrays, at 24 bytes each.
+
+    msgspec reads the items of a list and the fields of a struct directly, but those of a dataclass as attributes. So
+    this class can make its ``points`` when an encoder asks for them.
+    """
+
+    owner: int
+    metric: str
+    points: tuple[Point, ...]
+
+    def __init__(self, owner: int, metric: str) -> None:
+        self.owner, self.metric = owner, metric
+        self.steps, self.values, self.times = array("q"), array("d"), array("q")
+
+    def extend(self, points: Sequence[Point]) -> None:
+        """Append points."""
+        self.steps.fromlist([point.step for point in points])
+        self.values.fromlist([point.value for point in points])
+        self.times.fromlist([point.time_ms for point in points])
+
+    def unpack(self) -> Curve:
+        """Return the curve."""
+        return Curve(owner=self.owner, metric=self.metric, points=self.points)
+
+    def __getattr__(self, name: str) -> tuple[Point, ...]:
+        if name != "points":
+            raise AttributeError(name)
+        return tuple(map(Point, self.steps, self.values, self.times))
+
+    def __getitem__(self, name: str) -> object:
+        return getattr(self, name)  # for `msgspec.convert`
+
+    def __repr__(self) -> str:
+        return f"Curve(owner={self.owner}, metric={self.metric!r}, points=<{len(self.steps)} points>)"
+
+
+def _unpacking(name: str) -> Any:
+    """Return a method of `list` that first unpacks the curves, because it would read them directly."""
+
+    def method(*operands: Any, **options: Any) -> Any:
+        for operand in operands:
+            if isinstance(operand, Curves):
+                operand[:] = list(operand)
+        return getattr(list, name)(*operands, **options) if hasattr(list, name) else NotImplemented
+
+    return wraps(getattr(list, name, method))(method)
+
+
 class Curves(list[Curve]):
     """The metric curves of several objects.
 
-    A large result holds `PackedPoints`, from which `to_pandas` builds its frame. Accessing a curve makes them a tuple.
+    A large result holds each as a `PackedCurve`, from which `to_pandas` builds its frame, until it is accessed.
     """
 
     @overload
@@ -211,39 +213,47 @@ class Curves(list[Curve]):
 
     def __getitem__(self, index: SupportsIndex | slice) -> Curve | list[Curve]:
         if isinstance(index, slice):
-            return list(map(_unpack, super().__getitem__(index)))
-        return _unpack(super().__getitem__(index))
+            return [self[at] for at in range(len(self))[index]]
+        curve: Curve | PackedCurve = super().__getitem__(index)
+        if isinstance(curve, PackedCurve):
+            curve = self[index] = curve.unpack()
+        return curve
 
     def __iter__(self) -> Iterator[Curve]:
-        return map(_unpack, super().__iter__())
-
-    def __reversed__(self) -> Iterator[Curve]:
-        return map(_unpack, super().__reversed__())
+        return (self[at] for at, _ in enumerate(super().__iter__()))
 
     def pop(self, index: SupportsIndex = -1, /) -> Curve:
         """Remove and return a curve."""
-        return _unpack(super().pop(index))
+        curve = self[index]
+        del self[index]
+        return curve
+
+    copy, sort, count, index, remove = map(_unpacking, ("copy", "sort", "count", "index", "remove"))
+    __add__, __radd__, __mul__, __rmul__ = map(_unpacking, ("__add__", "__radd__", "__mul__", "__rmul__"))
+    __eq__, __ne__, __contains__, __reversed__ = map(_unpacking, ("__eq__", "__ne__", "__contains__", "__reversed__"))
 
     def to_pandas(self) -> pd.DataFrame:
         """Return a DataFrame with a row for each point."""
-        curves = list(super().__iter__())
-        if all(isinstance(curve.points, tuple) for curve in curves):
+        stored: list[Curve | PackedCurve] = list(super().__iter__())
+        if not any(isinstance(curve, PackedCurve) for curve in stored):
             return tables.to_frame(self._rows(), index=None)
         try:
             import numpy as np
             import pandas as pd
         except ImportError:
             raise tables.missing_pandas() from None
-        points, sizes = PackedPoints(), [len(curve.points) for curve in curves]
-        for curve in curves:
-            points.extend(curve.points)
+        curves = list(map(_pack, stored))
+        sizes = [len(curve.steps) for curve in curves]
         # As objects, the rows share their metric's name instead of each holding a copy.
         names = np.array([curve.metric for curve in curves], object).repeat(sizes)
-        owners = np.array([curve.owner for curve in curves]).repeat(sizes)
-        columns = {"id": owners, "metric": pd.Series(names, dtype=object, copy=False)}
-        numbers: dict[str, array[Any]] = {"step": points.steps, "value": points.values, "time_ms": points.times}
-        arrays = {name: np.frombuffer(part, "f8" if name == "value" else "i8") for name, part in numbers.items()}
-        return pd.DataFrame({**columns, **arrays}, copy=False)
+        columns = {
+            "id": np.array([curve.owner for curve in curves]).repeat(sizes),
+            "metric": pd.Series(names, dtype=object, copy=False),
+            "step": np.concatenate([np.frombuffer(curve.steps, "i8") for curve in curves]),
+            "value": np.concatenate([np.frombuffer(curve.values, "f8") for curve in curves]),
+            "time_ms": np.concatenate([np.frombuffer(curve.times, "i8") for curve in curves]),
+        }
+        return pd.DataFrame(columns, copy=False)
 
     def _repr_html_(self) -> str:
         return tables.html_table(self._rows())
@@ -262,9 +272,12 @@ class Curves(list[Curve]):
         ]
 
 
-def _unpack(curve: Curve) -> Curve:
-    msgspec.structs.force_setattr(curve, "points", tuple(curve.points))  # equal, and with the same hash
-    return curve
+def _pack(curve: Curve | PackedCurve) -> PackedCurve:
+    if isinstance(curve, PackedCurve):
+        return curve
+    packed = PackedCurve(curve.owner, curve.metric)
+    packed.extend(curve.points)
+    return packed
 
 
 def _object_rows(objects: Iterable[AnyObject]) -> list[tables.Row]:

@@ -24,7 +24,7 @@ Step: TypeAlias = Callable[[Backend, bytes], AsyncIterator[bytes]]
 STEPS: Final[Mapping[str, Step]] = {
     # In order. The names are stored.
     "history": lambda backend, cursor: backfill_past_states(backend.db, cursor),
-    "points": lambda backend, cursor: backend.converter.convert(cursor),
+    "points": lambda backend, cursor: backend.chunks.convert(cursor),
 }
 
 

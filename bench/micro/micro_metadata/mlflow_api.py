@@ -189,7 +189,9 @@ async def fill_synod(endpoints: str, count: int) -> None:
                 await backend.writer.create(txn, typedef, Execution(id=identity, type=RUN_TYPE, **run_fields(info)))
                 await backend.writer.link(txn, "member", identity, experiment.id)
                 write_params(backend.db, txn, identity, {name: parse_param(text) for name, text in params.items()})
-                await store.points.write(txn, identity, {name: [Point(0, metrics[name], START_MS)] for name in metrics})
+                await store.metadata.backend.appender.write_distinct(
+                    txn, identity, {name: [Point(0, metrics[name], START_MS)] for name in metrics}
+                )
 
         async def write() -> None:
             while batch := list(islice(left, TRANSACTION_RUNS)):

@@ -9,18 +9,18 @@ from collections.abc import Callable, Container, Sequence
 
 import msgspec
 
-from replica.client import KeyValue, Range
-from replica.client.ranges import PAGE_KEYS_MAX
-from replica.kv.operations import prefix_end
-from replica.metadata.metrics.columns import decode_column, parse_column
+from replica.client import KeyValue
+from replica.metadata.metrics.chunks import decode_chunk
+from replica.metadata.metrics.columns import decode_column
 from replica.metadata.metrics.envelopes import decode_envelope
-from replica.metadata.metrics.name_lists import DIGEST_BYTES
+from replica.metadata.metrics.name_lists import list_digest
 from replica.metadata.metrics.rows import decode_row, row_weight
 from replica.metadata.metrics.summaries import combine_writers, decode_summary
 from replica.metadata.model import Point
-from replica.metadata.storage.codec import decode_points
 from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import CONVERTED
+from replica.metadata.storage.id_scan import id_batches
+from replica.metadata.storage.keys import CONVERTED, id_range, leading_id
+from replica.metadata.storage.point_keys import parse_column
 
 
 class _Statistics:
@@ -66,7 +66,7 @@ class PointChecker:
         self._objects, self._unfinished, self._fault = objects, unfinished, fault
         self._statistics: defaultdict[bytes, _Statistics] = defaultdict(_Statistics)
         self._summaries: defaultdict[bytes, list[KeyValue]] = defaultdict(list)
-        self._name_lists: defaultdict[int, dict[bytes, bytes]] = defaultdict(dict)
+        self._name_lists: dict[bytes, bytes] = {}
         self._envelope_ends: dict[bytes, int] = {}
         self._balances: Counter[bytes] = Counter()
         """By the key of an envelope or a tail counter: what it counts, less what is stored."""
@@ -85,11 +85,9 @@ class PointChecker:
             keys.metrics: self._chunk,
             keys.summaries: self._summary,
         }
-        first = b""
-        while first != b"g":  # after all hexadecimal ids
-            last = await self._end_of_batch(first)
+        async for first, last in id_batches(self._db, keys.summaries, self._revision):
             for prefix, visit in visitors.items():
-                async for page in self._db.scan(prefix + first, prefix + last, self._revision):
+                async for page in self._db.scan(*id_range(prefix, first, last), self._revision):
                     for item in page:
                         self._visit(visit, item)
             if summarized:
@@ -97,17 +95,9 @@ class PointChecker:
             self._statistics.clear()
             self._summaries.clear()
             self._name_lists.clear()
-            first = last
         for key, balance in self._balances.items():
             if balance:
                 self._fault(f"{key!r} differs by {balance} from the records that it counts")
-
-    async def _end_of_batch(self, first: bytes) -> bytes:
-        """Return the bound of the ids that own the next page of summaries."""
-        prefix = self._keys.summaries
-        listing = Range(prefix + first, prefix_end(prefix), PAGE_KEYS_MAX, keys_only=True, revision=self._revision)
-        (page,) = await self._db.fetch_pages([listing])
-        return page.items[-1].key[len(prefix) :][:16] + b"0" if page.more else b"g"
 
     def _visit(self, visit: Callable[[KeyValue], None], item: KeyValue) -> None:
         try:
@@ -119,21 +109,20 @@ class PointChecker:
             self._fault(f"{item.key!r} cannot be read: {error}")
 
     def _owner(self, item: KeyValue) -> int:
-        return int(self._metric(item)[:16], 16)
-
-    def _metric(self, item: KeyValue) -> bytes:
-        return item.key[len(self._keys.metrics) :].partition(b"\x00")[0]
+        return leading_id(self._keys.metrics, item.key)  # all its prefixes have the same length
 
     def _counter(self, item: KeyValue) -> None:
         self._balances[item.key] += int(item.value)
 
     def _name_list(self, item: KeyValue) -> None:
-        self._name_lists[self._owner(item)][item.key[-DIGEST_BYTES:]] = item.value
+        self._name_lists[item.key] = item.value
 
     def _row(self, item: KeyValue) -> None:
         self.records += 1
         owner = self._owner(item)
-        row = decode_row(self._keys, item, self._name_lists[owner])
+        row = decode_row(
+            self._keys, item, self._name_lists.get(self._keys.name_list(owner, list_digest(item.value)), b"")
+        )
         self._balances[self._keys.tail(owner)] -= row_weight(row.metrics)
 
     def _envelope(self, item: KeyValue) -> None:
@@ -151,16 +140,16 @@ class PointChecker:
         if column.number < self._envelope_ends.get(envelope, 0):
             self._balances[envelope] -= len(points)
         origin = 0 if column.sequence.endswith(CONVERTED) else 2
-        self._statistics[self._metric(item)].add((origin, column.number), points)
+        self._statistics[self._keys.metric_in(item.key)].add((origin, column.number), points)
 
     def _chunk(self, item: KeyValue) -> None:
         self.records += 1
-        points = decode_points(item.value)
-        self._statistics[self._metric(item)].add((1, item.create_revision), points)
+        points = decode_chunk(item.value)
+        self._statistics[self._keys.metric_in(item.key)].add((1, item.create_revision), points)
 
     def _summary(self, item: KeyValue) -> None:
         decode_summary(item.value)
-        self._summaries[self._metric(item)].append(item)
+        self._summaries[self._keys.metric_in(item.key)].append(item)
 
     def _compare_summaries(self) -> None:
         for metric in sorted(self._statistics.keys() | self._summaries.keys()):

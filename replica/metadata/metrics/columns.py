@@ -12,12 +12,13 @@ import zlib
 from collections.abc import AsyncIterator, Sequence
 from itertools import accumulate, takewhile
 from operator import attrgetter, sub
-from typing import Final, NamedTuple
+from typing import Final
 
 from replica.client import Delete, Put, Range
 from replica.kv.operations import Simple, prefix_end
 from replica.metadata.model import Point
 from replica.metadata.storage.database import Database
+from replica.metadata.storage.point_keys import Column, column_key, parse_column
 
 COLUMN_POINTS: Final = 4096
 """The size of a full column. Only truncation changes a full column, or one before it."""
@@ -32,42 +33,14 @@ COLUMNS_AT_ONCE: Final = 8
 
 by_step: Final = attrgetter("step")
 
-_STEP_BIAS: Final = 1 << 48
-_SUFFIX_BYTES: Final = 38
 _DELTA_TIMES: Final = b"\x01"
 _PLAIN_TIMES: Final = b"\x02"
 _BLOCK_PER_PLANE_POINTS: Final = 256
 
 
-class Column(NamedTuple):
-    """What a column's key says."""
-
-    key: bytes
-    number: int
-    first_step: int
-    last_step: int
-    size: int
-
-    @property
-    def sequence(self) -> bytes:
-        return self.key[:-_SUFFIX_BYTES]
-
-
-def parse_column(key: bytes) -> Column:
-    suffix = key[-_SUFFIX_BYTES:]
-    first, last = int(suffix[8:21], 16) - _STEP_BIAS, int(suffix[21:34], 16) - _STEP_BIAS
-    return Column(key, int(suffix[:8], 16), first, last, int(suffix[34:], 16))
-
-
-def column_bound(sequence: bytes, number: int) -> bytes:
-    """Return the prefix of a column's key."""
-    return sequence + b"%08x" % number
-
-
 def put_column(sequence: bytes, number: int, points: Sequence[Point]) -> Put:
     """Return the write of a column, given its points in step order."""
-    extent = b"%013x%013x%04x" % (points[0].step + _STEP_BIAS, points[-1].step + _STEP_BIAS, len(points))
-    return Put(column_bound(sequence, number) + extent, encode_column(points))
+    return Put(column_key(sequence, number, points[0].step, points[-1].step, len(points)), encode_column(points))
 
 
 def encode_column(points: Sequence[Point]) -> bytes:

@@ -21,6 +21,7 @@ from replica.metadata.metrics import columns
 from replica.metadata.model import Point
 from replica.metadata.storage.codec import encode
 from replica.metadata.storage.database import Database
+from replica.metadata.storage.point_keys import column_bound, parse_column
 
 BUCKETS_MAX: Final = 1024
 BUCKET_POINTS_MIN: Final = 32
@@ -72,8 +73,8 @@ async def extension_writes(db: Database, sequence: bytes, revision: int) -> list
     """Return the write that extends a sequence's envelope to its last full column, unless the sequence is short."""
     key = db.keys.envelope(sequence)
     end, bucket_points, buckets = decode_envelope(await db.get_key(key, revision))
-    pages = db.scan(columns.column_bound(sequence, end), prefix_end(sequence), revision, keys_only=True)
-    uncovered = [columns.parse_column(item.key) async for page in pages for item in page]
+    pages = db.scan(column_bound(sequence, end), prefix_end(sequence), revision, keys_only=True)
+    uncovered = [parse_column(item.key) async for page in pages for item in page]
     while uncovered and uncovered[-1].size < columns.COLUMN_POINTS:
         uncovered.pop()
     if not uncovered or uncovered[-1].number + 1 < ENVELOPE_COLUMNS:

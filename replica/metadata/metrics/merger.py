@@ -19,12 +19,13 @@ from typing import Final
 
 from replica.client import Compare, Delete, KeyValue, Range
 from replica.client.errors import Conflict, SynodError
+from replica.client.ranges import successor
 from replica.client.transport.background import spawn_background
 from replica.kv.operations import Add, Added, DeleteRange, Ranged, Simple, Transacted, prefix_end
 from replica.metadata.metrics import columns, envelopes
 from replica.metadata.metrics.rewrite import WRITES_MAX, Rewrite, run_rewrite
-from replica.metadata.metrics.rows import TAIL_WEIGHT, Row, Tail, row_weight
-from replica.metadata.metrics.summaries import SummaryStore, add_rows, decode_summary, watermark_of
+from replica.metadata.metrics.rows import TAIL_WEIGHT, Row, Tail, TailReader, row_weight
+from replica.metadata.metrics.summaries import add_rows, decode_summary, replacement_writes, watermark_of
 from replica.metadata.storage.database import Database
 from replica.metadata.storage.keys import MERGED, MERGED_WRITER, trailing_id
 
@@ -46,9 +47,9 @@ _logger: Final = logging.getLogger("synod.tracking")
 class Merger:
     """Merges tails, on request or in the background."""
 
-    def __init__(self, db: Database, summaries: SummaryStore) -> None:
+    def __init__(self, db: Database, tails: TailReader) -> None:
         self._db, self._keys = db, db.keys
-        self._summaries, self._tails = summaries, summaries.tails
+        self._tails = tails
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._leased_tails = 0
         self._listeners: list[Callable[[], None]] = []
@@ -167,14 +168,14 @@ class Merger:
         rows = tail.rows_of(name, watermark)
         if not rows:
             return []
-        sequence = self._keys.columns_of(rewrite.owner, name) + MERGED
+        sequence = self._keys.sequence(rewrite.owner, name, MERGED)
         writes, filled = await columns.append_writes(
             self._db, sequence, tail.points(name, watermark), rewrite.revision, empty=stored is None
         )
         if envelopes.is_due(filled):
             grown.add(sequence)
         summary = add_rows(None if stored is None else decode_summary(stored.value), name, rows)
-        return writes + self._summaries.replacement_writes(rewrite.owner, stored, summary, rows[-1].revision)
+        return [*writes, *replacement_writes(self._keys, rewrite.owner, stored, summary, watermark=rows[-1].revision)]
 
     async def _delete_rows(self, rewrite: Rewrite, tail: Tail) -> None:
         counter, prefix = self._keys.tail(rewrite.owner), self._keys.rows_of(rewrite.owner)
@@ -191,7 +192,7 @@ class Merger:
             writes: list[Simple] = [Add(counter, -sum(row_weight(row.metrics) for row in rows))]
             for _, written in groupby(sorted(rows, key=attrgetter("key")), key=attrgetter("writer")):
                 keys = [row.key for row in written]
-                writes.append(DeleteRange(keys[0], keys[-1] + b"\x00"))
+                writes.append(DeleteRange(keys[0], successor(keys[-1])))
             conditions = [Compare(rows[0].key, "exists", "=", 1), Compare(counter, "mod", ">", tail.revision)]
             await rewrite.commit(conditions, writes)
 

@@ -59,7 +59,7 @@ class RowCompressor:
         if len(names) not in LIST_BYTES:
             return zlib.compress(content, level), []
         digest = blake2b(names, digest_size=DIGEST_BYTES).digest()
-        key = self._db.keys.name_lists_of(owner) + digest
+        key = self._db.keys.name_list(owner, digest)
         counted = self._db.store.cluster, key
         uploads, puts = self._uploads.pop(counted, 0), []
         if uploads >= REPEATS_MIN:

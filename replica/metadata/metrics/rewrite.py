@@ -12,13 +12,14 @@ import random
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
-from replica.client import Compare, Put, Unchanged
+from replica.client import Put, Unchanged
 from replica.client.errors import Compacted, Conflict
-from replica.kv.operations import TRANSACTION_OPERATIONS_MAX, Condition, Simple, Transacted, Transaction, prefix_end
-from replica.metadata.errors import resumed_elsewhere
+from replica.kv.operations import Condition, Simple, prefix_end
+from replica.metadata.errors import NotFound
+from replica.metadata.metrics.guard import OPERATIONS_MAX, OwnerGuard
 from replica.metadata.storage.database import ATTEMPTS, PAUSE_MAX_S, Database
 
-WRITES_MAX: Final = TRANSACTION_OPERATIONS_MAX - 8
+WRITES_MAX: Final = OPERATIONS_MAX - 5
 BYTES_MAX: Final = 1 << 20
 
 
@@ -26,8 +27,8 @@ class Rewrite:
     """One attempt, which packs groups of writes into transactions. Its methods raise `Conflict`."""
 
     def __init__(self, db: Database, owner: int, revision: int, fence: int | None) -> None:
-        self._db, self._fence = db, fence
-        self.owner = owner
+        self._db, self.owner = db, owner
+        self.guard = OwnerGuard(db, owner, fence)
         self.revision = revision
         """The revision to read at. It includes the writes that were flushed."""
         self._writes: list[Simple] = []
@@ -50,18 +51,11 @@ class Rewrite:
         """Commit the enqueued writes and these, under up to three more conditions. A conflict leaves the queue."""
         if writes and len(self._writes) + len(writes) > WRITES_MAX:
             await self.flush()
-        keys, owner = self._db.keys, self.owner
-        guards = [*conditions, Compare(keys.object(owner), "exists", "=", 1)]
-        guards.append(Compare(keys.layout, "mod", "=", self._db.layout_revision))
-        if self._fence is not None:
-            guards.append(Compare(keys.fence(owner), "mod", "=", self._fence))
-        prefixes = (keys.columns_of(owner), keys.summaries_of(owner))
-        guards += [Unchanged(prefix, prefix_end(prefix), self.revision) for prefix in prefixes]
-        response = await self._db.execute(Transaction(tuple(guards), (*self._writes, *writes), ()))
-        assert isinstance(response, Transacted)
-        self._db.observe(response.revision)
+        prefixes = (self._db.keys.columns_of(self.owner), self._db.keys.summaries_of(self.owner))
+        unchanged = [Unchanged(prefix, prefix_end(prefix), self.revision) for prefix in prefixes]
+        response, _ = await self.guard.execute((*self._writes, *writes), (*conditions, *unchanged))
         if not response.succeeded:
-            raise Conflict(f"another client has rewritten the points of object {owner}")
+            raise Conflict(f"another client has rewritten the points of object {self.owner}")
         self.revision, self._writes, self._bytes = response.revision, [], 0
 
 
@@ -74,7 +68,7 @@ async def run_rewrite(
         RunLost: ``fence`` is given and stale.
         Conflict: every attempt conflicted.
     """
-    keys, revision = db.keys, db.newest_revision
+    revision = db.newest_revision
     for attempt in range(ATTEMPTS):
         rewrite = Rewrite(db, owner, revision, fence)
         try:
@@ -82,10 +76,9 @@ async def run_rewrite(
             return await rewrite.flush()
         except (Conflict, Compacted):
             await asyncio.sleep(PAUSE_MAX_S * random.random() * attempt / 8)
-        (layout, stored, resumed), revision = await db.snapshot([keys.layout, keys.object(owner), keys.fence(owner)])
-        db.check_layout(layout)
-        if stored is None:
+        items, revision = await db.snapshot(rewrite.guard.keys)
+        try:
+            rewrite.guard.check(items)
+        except NotFound:
             return None
-        if fence not in {None, 0 if resumed is None else resumed.mod_revision}:
-            raise resumed_elsewhere(owner)
     raise Conflict(f"rewriting the points of object {owner} conflicted with other clients {ATTEMPTS} times")

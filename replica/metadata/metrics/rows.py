@@ -17,7 +17,7 @@ from typing import Final, NamedTuple, TypeAlias
 import msgspec
 
 from replica.client import KeyValue, Put, Range
-from replica.client.ranges import FEW_KEYS
+from replica.client.ranges import FEW_KEYS, successor
 from replica.kv.operations import Add, prefix_end
 from replica.metadata.errors import StaleRevision
 from replica.metadata.metrics.name_lists import RowCompressor, decompress, list_digest
@@ -29,6 +29,7 @@ from replica.metadata.storage.keys import MLFLOW_WRITER, Keys, trailing_id
 TAIL_WEIGHT: Final = 16_384
 """The weight at which a tail is merged: 443 rows of 20 metrics, 964 rows of one point, or 65,536 points."""
 
+SERIES_POINTS_MAX: Final = 1000
 POINT_BYTES_MAX: Final = 28
 ROW_BYTES_MAX: Final = 960_000
 """Before compression. Three rows fit a transaction."""
@@ -36,8 +37,8 @@ ROW_BYTES_MAX: Final = 960_000
 CACHED_POINTS_MAX: Final = 500_000
 REUSED_ROWS_MIN: Final = 4
 
-Chunk: TypeAlias = tuple[str, list[Point]]
-"""A metric's name, and up to a thousand of its points."""
+Series: TypeAlias = tuple[str, list[Point]]
+"""A metric's name, and some of its points in step order."""
 
 _Content: TypeAlias = dict[str, list[Point]] | tuple[int, int, list[str], bytes]
 """Points by metric, or for a single step: it, the timestamp, the names, and the byte planes of the values."""
@@ -93,9 +94,9 @@ def _encode_row(metrics: dict[str, list[Point]]) -> tuple[bytes, int]:
     return encode((points[0].step, points[0].time_ms, list(metrics), planes)), zlib.Z_DEFAULT_COMPRESSION
 
 
-def decode_row(keys: Keys, item: KeyValue, name_lists: Mapping[bytes, bytes]) -> Row:
-    """Decode a row, given its object's name lists by digest."""
-    content = _contents.decode(decompress(item.value, name_lists.get(list_digest(item.value), b"")))
+def decode_row(keys: Keys, item: KeyValue, name_list: bytes) -> Row:
+    """Decode a row, given the name list that it refers to, if any."""
+    content = _contents.decode(decompress(item.value, name_list))
     if isinstance(content, tuple):
         step, time_ms, names, planes = content
         count = len(names)
@@ -112,19 +113,24 @@ def row_weight(metrics: Mapping[str, Sequence[Point]]) -> int:
     return 16 + min(len(metrics), 16) + sum(map(len, metrics.values())) // 4
 
 
-def pack_rows(chunks: Iterable[Chunk]) -> Iterator[list[Chunk]]:
-    """Group consecutive chunks into rows."""
-    row: list[Chunk] = []
-    row_bytes = 0
-    for name, points in chunks:
-        chunk_bytes = len(name.encode()) + 8 + POINT_BYTES_MAX * len(points)
-        if row and row_bytes + chunk_bytes > ROW_BYTES_MAX:
-            yield row
-            row, row_bytes = [], 0
-        row.append((name, points))
-        row_bytes += chunk_bytes
-    if row:
-        yield row
+def pack_rows(series: Iterable[Series], rows: int = 1) -> Iterator[list[Series]]:
+    """Split consecutive series into batches that fill so many rows."""
+    batch: list[Series] = []
+    full_rows = row_bytes = 0
+    for name, points in series:
+        name_bytes = len(name.encode()) + 8
+        for at in range(0, len(points), SERIES_POINTS_MAX):
+            piece = points[at : at + SERIES_POINTS_MAX]
+            size = name_bytes + POINT_BYTES_MAX * len(piece)
+            if row_bytes + size > ROW_BYTES_MAX:
+                full_rows, row_bytes = full_rows + 1, 0
+                if full_rows % rows == 0:
+                    yield batch
+                    batch = []
+            batch.append((name, piece))
+            row_bytes += size
+    if batch:
+        yield batch
 
 
 class RowWriter:
@@ -134,9 +140,7 @@ class RowWriter:
         self._keys = db.keys
         self._compressor = RowCompressor(db)
 
-    async def writes(
-        self, owner: int, writer: int, sequence: int, rows: Iterable[Sequence[Chunk]]
-    ) -> tuple[Add, list[Put]]:
+    async def writes(self, owner: int, writer: int, sequence: int, series: Iterable[Series]) -> tuple[Add, list[Put]]:
         """Return the writes of one upload.
 
         The transaction must also advance the writer's cursor from the revision ``sequence``, by compare-and-swap. A
@@ -144,9 +148,9 @@ class RowWriter:
         """
         puts: dict[bytes, Put] = {}
         weight = 0
-        for part, chunks in enumerate(rows):
+        for part, pieces in enumerate(pack_rows(series)):
             metrics: dict[str, list[Point]] = {}
-            for name, points in chunks:
+            for name, points in pieces:
                 metrics.setdefault(name, []).extend(points)
             row, lists = await self._compressor.compress(owner, list(metrics), *_encode_row(metrics))
             puts |= {put.key: put for put in (Put(self._keys.row(owner, writer, sequence, part), row), *lists)}
@@ -179,7 +183,7 @@ class TailReader:
         if not owners:
             return {}
         wanted = set(map(self._keys.tail, owners))
-        span = Range(min(wanted), max(wanted) + b"\x00", max(FEW_KEYS, len(wanted)), revision=revision)
+        span = Range(min(wanted), successor(max(wanted)), max(FEW_KEYS, len(wanted)), revision=revision)
         (page,) = await self._db.fetch_pages([span])
         listed = await self._db.fetch_all(sorted(wanted), revision) if page.more else page.items
         return {trailing_id(item.key): item for item in listed if item is not None and item.key in wanted}
@@ -225,6 +229,6 @@ class TailReader:
 
     async def _decode(self, owner: int, items: Sequence[KeyValue], revision: int) -> list[Row]:
         digests = sorted({list_digest(item.value) for item in items} - {b""})
-        stored = await self._db.fetch_all([self._keys.name_lists_of(owner) + digest for digest in digests], revision)
+        stored = await self._db.fetch_all([self._keys.name_list(owner, digest) for digest in digests], revision)
         lists = {digest: item.value for digest, item in zip(digests, stored, strict=True) if item is not None}
-        return [decode_row(self._keys, item, lists) for item in items]
+        return [decode_row(self._keys, item, lists.get(list_digest(item.value), b"")) for item in items]

@@ -13,21 +13,19 @@ from collections.abc import AsyncIterator
 from operator import attrgetter, itemgetter
 from typing import Final, NamedTuple
 
-from replica.client import KeyValue
 from replica.client.ranges import FEW_KEYS
 from replica.kv.operations import prefix_end
-from replica.metadata.metrics.columns import by_step, column_bound, decode_column, list_columns, read_columns
+from replica.metadata.metrics.chunks import ChunkStore, first_changed_step
+from replica.metadata.metrics.columns import by_step, decode_column, list_columns, read_columns
 from replica.metadata.metrics.envelopes import Bucket, decode_envelope, to_buckets
 from replica.metadata.metrics.rows import TailReader
 from replica.metadata.metrics.summaries import watermark_of
 from replica.metadata.model import Point
-from replica.metadata.storage.codec import decode_points
 from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import CONVERTED, MERGED, MERGED_WRITER, WINDOW_STEPS
+from replica.metadata.storage.keys import CONVERTED, MERGED, MERGED_WRITER
+from replica.metadata.storage.point_keys import column_bound
 
 STEP_MAX: Final = (1 << 48) - 1
-
-CHUNK_PAGE_KEYS: Final = 256
 
 
 class Outline(NamedTuple):
@@ -35,14 +33,20 @@ class Outline(NamedTuple):
 
     points: list[Point]
     buckets: list[Bucket]
+    omitted: frozenset[bytes]
+    """Names the records that have no outline. If there are any, the metric must be read with `SeriesReader.batches`."""
+
+    def changed_from(self, omitted: frozenset[bytes]) -> int:
+        """Return the step from which the omitted points differ from those of another outline."""
+        return max(-STEP_MAX, first_changed_step(omitted, self.omitted))
 
 
 class SeriesReader:
     """Reads the points of a metric."""
 
-    def __init__(self, db: Database, tails: TailReader) -> None:
+    def __init__(self, db: Database, tails: TailReader, chunks: ChunkStore) -> None:
         self._db, self._keys = db, db.keys
-        self._tails = tails
+        self._tails, self._chunks = tails, chunks
 
     async def batches(
         self, owner: int, name: str, revision: int, first: int = -STEP_MAX, last: int = STEP_MAX + 1
@@ -76,7 +80,7 @@ class SeriesReader:
     ) -> AsyncIterator[tuple[bytes, list[Point]]]:
         """Yield sorted lists of points in the order of their first steps, each with its rank in commit order."""
         prefix = self._keys.columns_of(owner, name)
-        windows = self._chunk_points(owner, name, revision, first, last)
+        windows = self._chunks.read(owner, name, revision, first, last)
         listed, unmerged, window = await asyncio.gather(
             list_columns(self._db, prefix, revision), self._unmerged(owner, name, revision), _next(windows)
         )
@@ -90,31 +94,34 @@ class SeriesReader:
                 column, points = await anext(stored)
                 yield column.key, points
             elif window and window[0].step == step:
-                yield prefix + MERGED, window
+                yield self._keys.sequence(owner, name, MERGED), window
                 window = await _next(windows)
             else:
                 yield prefix_end(prefix), unmerged
                 unmerged = []
 
     async def outline(self, owner: int, name: str, revision: int) -> Outline:
-        """Return a metric that has no chunks at the resolution of a plot, from a bounded number of records."""
-        sequences = [self._keys.columns_of(owner, name) + origin for origin in (CONVERTED, MERGED)]
+        """Return a metric at the resolution of a plot, from a bounded number of records."""
+        sequences = [self._keys.sequence(owner, name, origin) for origin in (CONVERTED, MERGED)]
 
-        async def read(sequence: bytes) -> Outline:
+        async def read(sequence: bytes) -> tuple[list[Point], list[Bucket]]:
             envelope = decode_envelope(await self._db.get_key(self._keys.envelope(sequence), revision))
             pages = self._db.scan(column_bound(sequence, envelope.end), prefix_end(sequence), revision, page=FEW_KEYS)
             uncovered = [point async for page in pages for item in page for point in decode_column(item.value)]
-            return Outline(uncovered, envelope.buckets)
+            return uncovered, envelope.buckets
 
-        converted, merged, unmerged = await asyncio.gather(
-            read(sequences[0]), read(sequences[1]), self._unmerged(owner, name, revision)
+        (converted, older), (merged, newer), unmerged, omitted = await asyncio.gather(
+            read(sequences[0]),
+            read(sequences[1]),
+            self._unmerged(owner, name, revision),
+            self._chunks.list_keys(owner, name, revision),
         )
-        if not converted.buckets and not merged.buckets:
-            return Outline(sorted(converted.points + merged.points + unmerged, key=by_step), [])
-        size = max(bucket.size for bucket in converted.buckets + merged.buckets)
-        buckets = converted.buckets + to_buckets(sorted(converted.points, key=by_step), size)
-        buckets += merged.buckets + to_buckets(sorted(merged.points + unmerged, key=by_step), size)
-        return Outline([], sorted(buckets, key=lambda bucket: bucket.extremes[0].step))
+        if not older and not newer:
+            return Outline(sorted(converted + merged + unmerged, key=by_step), [], omitted)
+        size = max(bucket.size for bucket in older + newer)
+        buckets = older + to_buckets(sorted(converted, key=by_step), size)
+        buckets += newer + to_buckets(sorted(merged + unmerged, key=by_step), size)
+        return Outline([], sorted(buckets, key=lambda bucket: bucket.extremes[0].step), omitted)
 
     async def _unmerged(self, owner: int, name: str, revision: int) -> list[Point]:
         tail, summary = await asyncio.gather(
@@ -122,27 +129,6 @@ class SeriesReader:
             self._db.get_key(self._keys.summary(owner, name, MERGED_WRITER), revision),
         )
         return sorted(tail.points(name, watermark_of(summary)), key=by_step)
-
-    async def _chunk_points(
-        self, owner: int, name: str, revision: int, first: int, last: int
-    ) -> AsyncIterator[list[Point]]:
-        low = self._keys.metric(owner, name, first // WINDOW_STEPS)
-        high = self._keys.metric(owner, name, (last - 1) // WINDOW_STEPS + 1)
-        async for chunks in chunk_windows(self._db, low, high, revision):
-            yield sorted([point for chunk in chunks for point in decode_points(chunk.value)], key=by_step)
-
-
-async def chunk_windows(db: Database, first: bytes, last: bytes, revision: int) -> AsyncIterator[list[KeyValue]]:
-    """Yield the chunks of each window in a key range, in commit order."""
-    window: list[KeyValue] = []
-    async for page in db.scan(first, last, revision, page=CHUNK_PAGE_KEYS):
-        for chunk in page:
-            if window and chunk.key[:-16] != window[0].key[:-16]:
-                yield sorted(window, key=attrgetter("create_revision"))
-                window = []
-            window.append(chunk)
-    if window:
-        yield sorted(window, key=attrgetter("create_revision"))
 
 
 async def _next(windows: AsyncIterator[list[Point]]) -> list[Point]:

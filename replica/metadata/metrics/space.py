@@ -5,17 +5,17 @@ from __future__ import annotations
 import asyncio
 
 from replica.client import Delete
+from replica.client.ranges import successor
 from replica.kv.operations import DeleteRange, Simple, prefix_end
-from replica.metadata.metrics.summaries import SummaryStore
+from replica.metadata.metrics.summaries import stored_entries
 from replica.metadata.storage.database import Database
 
 
 class PointSpace:
     """Measures and removes an object's points, summaries and their index entries."""
 
-    def __init__(self, db: Database, summaries: SummaryStore) -> None:
+    def __init__(self, db: Database) -> None:
         self._db, self._keys = db, db.keys
-        self._summaries = summaries
 
     async def size(self, owner: int, revision: int) -> int:
         """Return the bytes of their keys and values, without superseded versions. It reads them all."""
@@ -34,7 +34,7 @@ class PointSpace:
 
         async def delete(prefix: bytes) -> list[Simple]:
             pages = self._db.scan_prefix(prefix, revision, keys_only=True)
-            return [DeleteRange(page[0].key, page[-1].key + b"\x00") async for page in pages]
+            return [DeleteRange(page[0].key, successor(page[-1].key)) async for page in pages]
 
         entries, ranges = await asyncio.gather(
             self._index_entries(owner, revision), asyncio.gather(*map(delete, self._prefixes(owner)))
@@ -45,7 +45,7 @@ class PointSpace:
 
     async def _index_entries(self, owner: int, revision: int) -> list[bytes]:
         summaries = await self._db.read_prefix(self._keys.summaries_of(owner), revision)
-        return [key for item in summaries for key in self._summaries.stored_entries(owner, item)]
+        return [key for item in summaries for key in stored_entries(self._keys, owner, item)]
 
     def _prefixes(self, owner: int) -> list[bytes]:
         keys = self._keys

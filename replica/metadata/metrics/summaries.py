@@ -1,9 +1,8 @@
 """Metric summaries: the last, smallest and greatest value of each metric, with their steps.
 
-In layout 3 the merger keeps one summary of each metric, and a read adds the object's tail. In earlier layouts each
-writer keeps a summary of its own points, and a read merges them. Every stored summary is indexed by its statistics. The
-index may have extra entries (one writer's maximum need not be the overall maximum) and misses only objects with a
-tail, so queries add those and recheck the summaries.
+The merger keeps one summary of each metric, and a read adds the object's tail and any summaries of other writers
+(`chunks`). Every stored summary is indexed by its statistics. The index may have extra entries (one writer's maximum
+need not be the overall maximum) and misses only objects with a tail, so queries add those and recheck the summaries.
 
 The minimum and maximum ignore NaN. Of points with the same step, the last to commit is the last value.
 """
@@ -12,32 +11,25 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from itertools import groupby
 from operator import attrgetter
 from typing import Final
 
 import msgspec
 
-from replica.client import Compare, Delete, KeyValue, Put
-from replica.kv.operations import Simple, Transaction, prefix_end
+from replica.client import Delete, KeyValue, Put
 from replica.metadata.arguments import as_tuple, id_of
-from replica.metadata.errors import StaleRevision
 from replica.metadata.metrics.rows import Row, TailReader
 from replica.metadata.metrics.tail_summaries import TailSummaryCache
 from replica.metadata.model import MetricSummary, Point, Ref
 from replica.metadata.results import Summaries
-from replica.metadata.storage.codec import decode_points, encode
+from replica.metadata.storage.codec import encode
 from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import MERGED_WRITER, trailing_id
+from replica.metadata.storage.keys import MERGED_WRITER, Keys, trailing_id
+from replica.metadata.storage.transaction import Write
 
 INDEXED_STATISTICS: Final = ("last", "min", "max")
-
-BACKFILL_WRITER: Final = (1 << 64) - 1
-"""The writer number of summaries that are backfilled in a store of layout 1."""
-
-BACKFILL_BATCH: Final = 30
-"""Summaries written by one backfill transaction."""
 
 TAILS_AT_ONCE: Final = 32
 
@@ -62,8 +54,7 @@ class WriterSummary(msgspec.Struct, frozen=True, array_like=True):
     """Kept only by MLflow's API: the greatest timestamp."""
 
 
-_summaries = msgspec.msgpack.Decoder(WriterSummary)
-decode_summary: Final = _summaries.decode
+decode_summary: Final = msgspec.msgpack.Decoder(WriterSummary).decode
 
 
 def summarize(name: str, points: Sequence[Point]) -> WriterSummary:
@@ -100,8 +91,18 @@ def latest_point(summary: WriterSummary) -> Point:
     return summary.latest or Point(summary.step, summary.last, summary.time_ms)
 
 
+def latest_points(summaries: Iterable[WriterSummary]) -> dict[str, Point]:
+    """Return the latest point of each metric, given the summaries of all writers."""
+    found: dict[str, Point] = {}
+    for summary in summaries:
+        point = latest_point(summary)
+        if summary.name not in found or point_order(point) > point_order(found[summary.name]):
+            found[summary.name] = point
+    return found
+
+
 def add_points(
-    before: WriterSummary | None, name: str, points: Sequence[Point], revision: int, *, from_mlflow: bool
+    before: WriterSummary | None, name: str, points: Sequence[Point], revision: int, *, from_mlflow: bool = False
 ) -> WriterSummary:
     """Extend a summary by later points, which are in commit order and were committed by ``revision``."""
     new = msgspec.structs.replace(
@@ -139,47 +140,59 @@ def statistic_index(statistic: str, name: str) -> str:
     return f"{statistic}:{name}"
 
 
-class SummaryStore:
-    """Reads metric summaries, and backfills them in a store of layout 1."""
+def index_entries(keys: Keys, owner: int, writer: int, of: WriterSummary | None) -> dict[bytes, None]:
+    """Return the index keys of one writer's summary."""
+    if of is None:
+        return {}
+    values = [("last", of.last), ("min", of.min), ("max", of.max)]
+    if of.latest is not None:
+        values.append(("last", of.latest.value))
+    return {
+        keys.value_entry(statistic_index(each, of.name), value, owner, writer): None
+        for each, value in values
+        if value is not None and not math.isnan(value)
+    }
 
-    def __init__(self, db: Database) -> None:
+
+def stored_entries(keys: Keys, owner: int, item: KeyValue) -> dict[bytes, None]:
+    """Return the index keys of a stored summary."""
+    return index_entries(keys, owner, trailing_id(item.key), decode_summary(item.value))
+
+
+def replacement_writes(
+    keys: Keys,
+    owner: int,
+    stored: KeyValue | None,
+    summary: WriterSummary | None,
+    *,
+    writer: int = MERGED_WRITER,
+    watermark: int = 0,
+) -> list[Write]:
+    """Return the writes that replace a writer's summary and its index entries, or with None delete any."""
+    old = {} if stored is None else stored_entries(keys, owner, stored)
+    new = index_entries(keys, owner, writer, summary)
+    writes: list[Write] = [Delete(key) for key in old if key not in new]
+    writes += [Put(key, b"") for key in new if key not in old]
+    if summary is not None:
+        content = (*msgspec.structs.astuple(summary), watermark) if writer == MERGED_WRITER else summary
+        writes.append(Put(keys.summary(owner, summary.name, writer), encode(content)))
+    elif stored is not None:
+        writes.append(Delete(stored.key))
+    return writes
+
+
+class SummaryStore:
+    """Reads metric summaries."""
+
+    def __init__(self, db: Database, summarized_revision: Callable[[int, int | None], Awaitable[int]]) -> None:
         self._db, self._keys = db, db.keys
         self.tails = TailReader(db)
         self._tail_summaries = TailSummaryCache(self.tails, add_rows)
-        self._complete_since = 0
-        """The revision since which every point is summarized; 0 while unknown."""
+        self._summarized_revision = summarized_revision
 
     def index_entries(self, owner: int, writer: int, of: WriterSummary | None) -> dict[bytes, None]:
         """Return the index keys of one writer's summary."""
-        if of is None:
-            return {}
-        values = [("last", of.last), ("min", of.min), ("max", of.max)]
-        if of.latest is not None:
-            values.append(("last", of.latest.value))
-        return {
-            self._keys.value_entry(statistic_index(each, of.name), value, owner, writer): None
-            for each, value in values
-            if value is not None and not math.isnan(value)
-        }
-
-    def stored_entries(self, owner: int, item: KeyValue) -> dict[bytes, None]:
-        """Return the index keys of a stored summary."""
-        return self.index_entries(owner, trailing_id(item.key), _summaries.decode(item.value))
-
-    def replacement_writes(
-        self, owner: int, stored: KeyValue | None, summary: WriterSummary | None, watermark: int
-    ) -> list[Simple]:
-        """Return the writes that replace the merger's summary and its index entries, or with None delete any."""
-        old = {} if stored is None else self.stored_entries(owner, stored)
-        new = self.index_entries(owner, MERGED_WRITER, summary)
-        writes: list[Simple] = [Delete(key) for key in old if key not in new]
-        writes += [Put(key, b"") for key in new if key not in old]
-        if summary is not None:
-            content = encode((*msgspec.structs.astuple(summary), watermark))
-            writes.append(Put(self._keys.summary(owner, summary.name, MERGED_WRITER), content))
-        elif stored is not None:
-            writes.append(Delete(stored.key))
-        return writes
+        return index_entries(self._keys, owner, writer, of)
 
     async def summaries(
         self, refs: Iterable[Ref], *, names: Iterable[str] | None = None, at: int | None = None
@@ -229,65 +242,14 @@ class SummaryStore:
     async def with_summaries(self, revision: int, at: int | None) -> int:
         """Return a revision at which all points are summarized: ``revision``, or a newer one if ``at`` is None.
 
-        In a store of layout 1, the first such call upgrades the layout and backfills the summaries. The upgrade locks
-        out earlier releases, which would append points without one. Raises `StaleRevision` if ``at`` precedes the
-        backfill.
+        The first such call may upgrade the layout. Raises `StaleRevision` if ``at`` precedes that.
         """
-        if not self._complete_since:
-            key = self._keys.summarised
-            item = await self._db.get_key(key, revision) or await self._db.get_key(key)
-            if item is None and at is None:
-                await self._db.upgrade_layout()
-                await self._backfill(await self._db.revision())
-                await self._db.execute(Put(key, b""))
-                item = await self._db.get_key(key)
-            self._complete_since = 0 if item is None else item.create_revision
-        if 0 < self._complete_since <= revision:
-            return revision
-        if at is None:
-            return await self._db.revision()
-        since = f"revision {self._complete_since}" if self._complete_since else "the next query without at="
-        raise StaleRevision(f"metric summaries are available from {since} on", self._complete_since)
-
-    async def _backfill(self, revision: int) -> None:
-        """Read all points and write their summaries."""
-        done: list[tuple[int, WriterSummary]] = []
-        owner, metric = 0, b""
-        summary: WriterSummary | None = None
-        begin = len(self._keys.metrics)
-        async for page in self._db.scan(self._keys.metrics, prefix_end(self._keys.metrics), revision, page=64):
-            for item in page:
-                here = item.key[: item.key.index(b"\x00", begin)]
-                if here != metric:
-                    if summary is not None:
-                        done.append((owner, summary))
-                    if len(done) >= BACKFILL_BATCH:
-                        await self._write_backfill(done)
-                        done = []
-                    metric, summary = here, None
-                    owner = int(here[begin : begin + 16], 16)
-                if metric[begin + 17 : begin + 18] == b"#":
-                    continue  # hashed names were introduced together with summaries
-                new = summarize(metric[begin + 18 :].decode(), decode_points(item.value))
-                new = msgspec.structs.replace(new, revision=item.create_revision)
-                summary = new if summary is None else merge_summaries(summary, new)
-        if summary is not None:
-            done.append((owner, summary))
-        await self._write_backfill(done)
-
-    async def _write_backfill(self, summaries: Sequence[tuple[int, WriterSummary]]) -> None:
-        puts: list[Put] = []
-        for owner, each in summaries:
-            puts.append(Put(self._keys.summary(owner, each.name, BACKFILL_WRITER), encode(each)))
-            puts += [Put(entry, b"") for entry in self.index_entries(owner, BACKFILL_WRITER, each)]
-        if puts:
-            # Concurrent backfills write the same values, until one is complete and chunks may be converted.
-            await self._db.execute(Transaction((Compare(self._keys.summarised, "exists", "=", 0),), tuple(puts), ()))
+        return await self._summarized_revision(revision, at)
 
 
 def with_tail(items: Sequence[KeyValue], unmerged: Sequence[WriterSummary]) -> list[WriterSummary]:
     """Decode an object's stored summaries, and extend the merger's by those of unmerged points."""
-    summaries = [_with_revision(_summaries.decode(item.value), item.mod_revision) for item in items]
+    summaries = list(map(dated_summary, items))
     if not unmerged:
         return summaries
     merged = {summaries[at].name: at for at, item in enumerate(items) if trailing_id(item.key) == MERGED_WRITER}
@@ -317,6 +279,7 @@ def combine(summaries: Iterable[WriterSummary]) -> dict[str, MetricSummary]:
     }
 
 
-def _with_revision(summary: WriterSummary, revision: int) -> WriterSummary:
-    """Fill in the revision of the last point, given the revision of the summary's key."""
-    return summary if summary.revision else msgspec.structs.replace(summary, revision=revision)
+def dated_summary(item: KeyValue) -> WriterSummary:
+    """Decode a summary, and fill in the revision of its last point."""
+    summary = decode_summary(item.value)
+    return summary if summary.revision else msgspec.structs.replace(summary, revision=item.mod_revision)

@@ -6,54 +6,44 @@ process dies, the next resume finishes the removal.
 
 from __future__ import annotations
 
-from contextlib import suppress
 from functools import partial
 from itertools import filterfalse
 
-import msgspec
-
-from replica.client import Delete, Put
-from replica.kv.operations import Simple
+from replica.client import Delete
 from replica.metadata.metrics import columns, envelopes
-from replica.metadata.metrics.conversion import ChunkConverter
+from replica.metadata.metrics.chunks import ChunkStore
 from replica.metadata.metrics.merger import Merger
 from replica.metadata.metrics.names import is_system_metric
-from replica.metadata.metrics.points import WRITES_MAX, LayoutUpgraded, PointStore
+from replica.metadata.metrics.points import PointStore
 from replica.metadata.metrics.rewrite import Rewrite, run_rewrite
 from replica.metadata.metrics.summaries import (
-    SummaryStore,
     WriterSummary,
     add_points,
     combine_writers,
     decode_summary,
-    merge_summaries,
-    summarize,
+    replacement_writes,
     watermark_of,
 )
-from replica.metadata.storage.codec import decode_points, encode
 from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import LAYOUT_3, MERGED_WRITER, trailing_id
+from replica.metadata.storage.keys import MERGED_WRITER, trailing_id
 
 
 class PointTruncator:
     """Removes the points of a run from a given step on."""
 
-    def __init__(
-        self, db: Database, points: PointStore, summaries: SummaryStore, merger: Merger, converter: ChunkConverter
-    ) -> None:
+    def __init__(self, db: Database, points: PointStore, merger: Merger, chunks: ChunkStore) -> None:
         self._db, self._keys = db, db.keys
-        self._points = points
-        self._summaries, self._merger, self._converter = summaries, merger, converter
+        self._points, self._merger, self._chunks = points, merger, chunks
 
     async def truncate(self, identity: int, step: int, fence: int) -> None:
         """Remove a run's points from ``step`` on, and rebuild its summaries."""
         (layout,), revision = await self._db.snapshot([self._keys.layout])
         self._db.check_layout(layout)
-        if self._db.layout < LAYOUT_3:
-            with suppress(LayoutUpgraded):
-                await self._truncate_chunks(identity, step, fence, revision)
+        if self._chunks.in_use:
+            names = filterfalse(is_system_metric, await self._points.metric_names(identity, at=revision))
+            if await self._chunks.truncate(identity, names, step, fence, revision):
                 return
-        await self._converter.convert_object(identity)
+        await self._chunks.convert_object(identity)
         await self._merger.merge(identity)
         await run_rewrite(self._db, identity, partial(self._truncate_columns, step), fence)
 
@@ -89,42 +79,7 @@ class PointTruncator:
         *others, highest = sorted(stored, key=lambda item: decode_summary(item.value).step)
         for item in others:
             if item is not merged:
-                await rewrite.add(self._summaries.replacement_writes(owner, item, None, 0))
-        last = [] if highest is merged else self._summaries.replacement_writes(owner, highest, None, 0)
-        await rewrite.add(last + self._summaries.replacement_writes(owner, merged, kept, watermark))
+                await rewrite.add(replacement_writes(self._keys, owner, item, None))
+        last = [] if highest is merged else replacement_writes(self._keys, owner, highest, None)
+        await rewrite.add(last + replacement_writes(self._keys, owner, merged, kept, watermark=watermark))
         return {column.sequence for column in listed if column.size == columns.COLUMN_POINTS}
-
-    async def _truncate_chunks(self, identity: int, step: int, fence: int, revision: int) -> None:
-        for name in filterfalse(is_system_metric, await self._points.metric_names(identity, at=revision)):
-            begin = self._keys.metric(identity, name)
-            changes: list[Simple] = []
-            kept: WriterSummary | None = None
-            async for page in self._db.scan(begin, begin[:-1] + b"\x01", revision, page=64):
-                for item in page:
-                    points = decode_points(item.value)
-                    left = [each for each in points if each.step < step]
-                    if left:
-                        new = msgspec.structs.replace(summarize(name, left), revision=item.create_revision)
-                        kept = new if kept is None else merge_summaries(kept, new)
-                    if len(left) < len(points):
-                        changes.append(Put(item.key, encode(left)) if left else Delete(item.key))
-            if changes:
-                changes += await self._replace_summaries(identity, name, kept, revision)
-                for at in range(0, len(changes), WRITES_MAX):
-                    await self._points.write_owned(identity, changes[at : at + WRITES_MAX], fence, chunks=True)
-        self._points.forget_summaries(identity)
-
-    async def _replace_summaries(
-        self, identity: int, name: str, kept: WriterSummary | None, revision: int
-    ) -> list[Simple]:
-        """Return the writes that replace all writers' summaries of a metric with ``kept``."""
-        prefix = self._keys.summaries_of(identity, name)
-        changes: dict[bytes, Simple] = {}
-        for item in await self._db.read_prefix(prefix, revision):
-            changes |= {key: Delete(key) for key in (item.key, *self._summaries.stored_entries(identity, item))}
-        if kept is not None:
-            writer = await self._db.serial()
-            key = self._keys.summary(identity, name, writer)
-            changes[key] = Put(key, encode(kept))
-            changes |= {key: Put(key, b"") for key in self._summaries.index_entries(identity, writer, kept)}
-        return list(changes.values())

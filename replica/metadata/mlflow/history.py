@@ -7,14 +7,11 @@ timestamps grow with steps, and a page reads at most its own segments.
 
 from __future__ import annotations
 
-import asyncio
 from bisect import bisect_right
 from collections.abc import AsyncIterator, Sequence
 from itertools import pairwise
 from typing import Final
 
-from replica.client import Range
-from replica.kv.operations import prefix_end
 from replica.metadata.backend import Backend
 from replica.metadata.metrics.series import STEP_MAX
 from replica.metadata.metrics.summaries import point_order
@@ -104,12 +101,8 @@ class HistoryReader:
         """Sample a whole metric from a bounded number of records. Returns None if its outline does not suffice."""
         if identity is None:
             return []
-        prefix = self._db.keys.metric(identity, key)
-        (points, buckets), (chunks,) = await asyncio.gather(
-            self._series.outline(identity, key, revision),
-            self._db.fetch_pages([Range(prefix, prefix_end(prefix), 1, keys_only=True, revision=revision)]),
-        )
-        if chunks.items:
+        points, buckets, omitted = await self._series.outline(identity, key, revision)
+        if omitted:
             return None
         if buckets:
             last = max((bucket.extremes[-1] for bucket in buckets), key=point_order)

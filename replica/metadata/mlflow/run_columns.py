@@ -14,12 +14,11 @@ from replica.client.ranges import PAGE_KEYS_MAX
 from replica.kv.operations import prefix_end
 from replica.metadata.backend import Backend
 from replica.metadata.identifiers import mlflow_run_id
-from replica.metadata.metrics.summaries import statistic_index
+from replica.metadata.metrics.summaries import latest_points, statistic_index
 from replica.metadata.mlflow import mapping
 from replica.metadata.mlflow.entities import Run
 from replica.metadata.mlflow.filters import ATTRIBUTE, Field
 from replica.metadata.mlflow.mapping import PARENT_TAG, RUN_NAME_TAG, SPELLING
-from replica.metadata.mlflow.points import latest_points
 from replica.metadata.mlflow.run_cache import Row, RunCache
 from replica.metadata.model import LOGGED_MODEL_TYPE, Artifact, Execution
 from replica.metadata.objects.params import decode_param

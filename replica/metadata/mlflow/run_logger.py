@@ -16,13 +16,13 @@ from weakref import WeakValueDictionary
 import msgspec
 
 from replica.metadata.backend import Backend
+from replica.metadata.metrics.appender import Appender
 from replica.metadata.metrics.series import STEP_MAX
 from replica.metadata.mlflow import mapping
 from replica.metadata.mlflow.entities import DatasetInput, Metric, ModelInput, ModelOutput, Pair
 from replica.metadata.mlflow.errors import MlflowError, invalid, not_found
 from replica.metadata.mlflow.mapping import PARENT_TAG, RUN_NAME_TAG, SPELLING
 from replica.metadata.mlflow.models.logged import LoggedModelStore, to_series
-from replica.metadata.mlflow.points import PointLog, count_operations
 from replica.metadata.mlflow.runs import ANCESTORS_MAX, RunStore, validate_tag_names
 from replica.metadata.mlflow.tags import TRANSACTION_CHARACTERS, split_tags, write_tags
 from replica.metadata.mlflow.validation import (
@@ -43,7 +43,6 @@ from replica.metadata.objects.params import decode_param, write_params
 from replica.metadata.objects.spellings import format_param, parse_param, spelling_of
 from replica.metadata.objects.tags import TAG_BYTES_MAX, decode_tag
 from replica.metadata.objects.writer import new_object
-from replica.metadata.storage.keys import LAYOUT_3
 from replica.metadata.storage.transaction import OPERATIONS_MAX, TransactionBuilder
 
 MODEL_HISTORY_TAG: Final = "mlflow.log-model.history"
@@ -68,13 +67,13 @@ class _Batch(msgspec.Struct, frozen=True):
     """The points that name a logged model, by its id."""
     tags: dict[str, str]
 
-    def fits_transaction(self, layout: int) -> bool:
+    def fits_transaction(self, appender: Appender) -> bool:
         """Return True if one transaction can hold the batch, whatever is stored."""
         operations = (
             RUN_OPERATIONS
             + sum(6 if spelling_of(text) else 2 for text in self.params.values())
-            + count_operations(self.points, layout)
-            + sum(2 + count_operations(to_series(metrics, "", ""), layout) for metrics in self.model_metrics.values())
+            + appender.count_operations(self.points)
+            + sum(2 + appender.count_operations(to_series(metrics, "", "")) for metrics in self.model_metrics.values())
             + 4 * len(self.tags)
             + (ANCESTORS_MAX + RUN_OPERATIONS if PARENT_TAG in self.tags else 0)
         )
@@ -85,10 +84,10 @@ class _Batch(msgspec.Struct, frozen=True):
 class RunLogger:
     """Writes what a run logs."""
 
-    def __init__(self, backend: Backend, runs: RunStore, points: PointLog, models: LoggedModelStore) -> None:
+    def __init__(self, backend: Backend, runs: RunStore, models: LoggedModelStore) -> None:
         self._backend, self._db, self._keys = backend, backend.db, backend.keys
         self._runs = runs
-        self._points = points
+        self._appender = backend.appender
         self._models = models
         self._appending: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
@@ -110,24 +109,23 @@ class RunLogger:
             if metric.model_id:
                 batch.model_metrics.setdefault(metric.model_id, []).append(metric)
         await self._db.open_nearby()
-        layout = self._db.layout
         # Concurrent appends to one run would conflict on its cursor.
-        queued = points and layout >= LAYOUT_3
+        queued = points and self._appender.has_one_cursor
         async with self._appending.setdefault(run_id, asyncio.Lock()) if queued else nullcontext():
-            await (self._log_whole if batch.fits_transaction(layout) else self._log_in_parts)(run_id, batch)
+            await (self._log_whole if batch.fits_transaction(self._appender) else self._log_in_parts)(run_id, batch)
 
     async def _log_whole(self, run_id: str, batch: _Batch) -> None:
         def related(identity: int) -> list[bytes]:
             return [
                 *(self._keys.param(identity, name) for name in batch.params),
-                *self._points.summary_keys(identity, batch.points),
+                *self._appender.cursor_keys(identity, batch.points),
                 *(self._keys.tag(identity, name) for name in batch.tags),
             ]
 
         async def build(txn: TransactionBuilder) -> MlflowError | None:
             run = await self._runs.read_active(txn, run_id, related)
             await self._write_params(batch.params, txn, run)
-            await self._points.write(txn, run.id, batch.points)
+            await self._appender.write_distinct(txn, run.id, batch.points)
             try:
                 for model_id, metrics in batch.model_metrics.items():
                     await self._models.write_metrics(txn, model_id, run_id, metrics)
@@ -143,7 +141,9 @@ class RunLogger:
     async def _log_in_parts(self, run_id: str, batch: _Batch) -> None:
         if batch.params:
             await self.log_params(run_id, batch.params)
-        await self._points.append(lambda txn, related: self._runs.read_active(txn, run_id, related), batch.points)
+        await self._appender.append_distinct(
+            lambda txn, related: self._runs.read_active(txn, run_id, related), batch.points
+        )
         for model_id, metrics in batch.model_metrics.items():
             await self._models.log_metrics(model_id, run_id, metrics)
         if batch.tags:

@@ -10,7 +10,7 @@ from replica.client import KeyValue
 from replica.metadata.backend import Backend
 from replica.metadata.identifiers import mlflow_run_id
 from replica.metadata.lifecycle.states import is_unfinished
-from replica.metadata.metrics.summaries import WriterSummary
+from replica.metadata.metrics.summaries import WriterSummary, latest_points
 from replica.metadata.mlflow import mapping
 from replica.metadata.mlflow.entities import (
     DatasetInput,
@@ -25,7 +25,6 @@ from replica.metadata.mlflow.entities import (
     json_number,
 )
 from replica.metadata.mlflow.mapping import PARENT_TAG, RUN_NAME_TAG, SPELLING
-from replica.metadata.mlflow.points import latest_points
 from replica.metadata.mlflow.runs import RunStore, missing_run
 from replica.metadata.model import (
     EXPERIMENT,

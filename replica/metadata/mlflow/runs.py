@@ -12,12 +12,12 @@ import msgspec
 from replica.metadata.backend import Backend
 from replica.metadata.errors import AlreadyExists
 from replica.metadata.identifiers import is_external_run_id, mlflow_run_id, padded_native_id
+from replica.metadata.metrics.appender import RelatedKeys
 from replica.metadata.mlflow import mapping
 from replica.metadata.mlflow.entities import ACTIVE, Pair, Run, RunData, RunInfo, RunInputs, Status, to_pairs
 from replica.metadata.mlflow.errors import MlflowError, already_exists, invalid, not_found
 from replica.metadata.mlflow.experiments import ExperimentStore, normalize_id, require_active
 from replica.metadata.mlflow.mapping import END_TIME, PARENT_TAG, RUN_NAME_TAG, SCHEDULED, SPELLING
-from replica.metadata.mlflow.points import RelatedKeys
 from replica.metadata.mlflow.tags import split_tags, write_tags
 from replica.metadata.mlflow.validation import (
     KEY_CHARACTERS_MAX,

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 from replica.metadata.mlflow.experiments import ExperimentStore
 from replica.metadata.mlflow.history import HistoryReader
 from replica.metadata.mlflow.models.locations import Locations
 from replica.metadata.mlflow.models.logged import LoggedModelStore
 from replica.metadata.mlflow.models.registry import ModelRegistry
-from replica.metadata.mlflow.points import PointLog
 from replica.metadata.mlflow.run_logger import RunLogger
 from replica.metadata.mlflow.run_reader import RunReader
 from replica.metadata.mlflow.run_search import RunSearch
@@ -32,7 +33,10 @@ class MlflowStore:
         backend.writer.add_root(artifacts)
         self.experiments = ExperimentStore(backend)
         self.runs = RunStore(backend, self.experiments)
-        self.points = PointLog(backend)
+        appender = backend.appender
+        self.points = SimpleNamespace(
+            append=appender.append_distinct, write=appender.write_distinct, summary_keys=appender.cursor_keys
+        )
         self.reader = RunReader(backend, self.runs)
         self.history = HistoryReader(backend, self.runs)
         self.search = RunSearch(backend, self.experiments, self.reader)
@@ -40,6 +44,6 @@ class MlflowStore:
         self.trace_logger = TraceLogger(metadata, self.traces, self.experiments, self.runs)
         self.trace_search = TraceSearch(self.traces, self.experiments)
         self.locations = Locations(artifacts)
-        self.logged_models = LoggedModelStore(backend, self.experiments, self.points, self.locations)
-        self.logger = RunLogger(backend, self.runs, self.points, self.logged_models)
+        self.logged_models = LoggedModelStore(backend, self.experiments, self.locations)
+        self.logger = RunLogger(backend, self.runs, self.logged_models)
         self.registry = ModelRegistry(metadata, self.locations, self.experiments, self.runs, self.logged_models)

@@ -11,9 +11,8 @@ from collections.abc import Sequence
 
 from replica.client import Delete
 from replica.kv.operations import Simple, Transaction
-from replica.metadata.metrics.points import WRITES_MAX
+from replica.metadata.metrics.guard import OPERATIONS_MAX
 from replica.metadata.metrics.space import PointSpace
-from replica.metadata.metrics.summaries import SummaryStore
 from replica.metadata.model import PURGED, RUNNING, AnyObject, Artifact, Execution
 from replica.metadata.objects.tags import TagStore
 from replica.metadata.objects.types import TypeCatalog
@@ -28,13 +27,13 @@ class ObjectDeleter:
     """Deletes objects and their related data."""
 
     def __init__(
-        self, db: Database, types: TypeCatalog, writer: ObjectWriter, tags: TagStore, summaries: SummaryStore
+        self, db: Database, types: TypeCatalog, writer: ObjectWriter, tags: TagStore, points: PointSpace
     ) -> None:
         self._db, self._keys = db, db.keys
         self._types = types
         self._writer = writer
         self._tags = tags
-        self._points = PointSpace(db, summaries)
+        self._points = points
         self._long_histories: set[int] = set()
         """The objects whose past states may outlast the transaction that deletes them."""
 
@@ -96,5 +95,5 @@ class ObjectDeleter:
         deletes += points
         deletes += [Delete(key) for group in related for key in group]
         deletes += [Delete(self._keys.fence(identity)), Delete(self._keys.deletion(identity))]
-        for at in range(0, len(deletes), WRITES_MAX):
-            await self._db.execute(Transaction((), tuple(deletes[at : at + WRITES_MAX]), ()))
+        for at in range(0, len(deletes), OPERATIONS_MAX):
+            await self._db.execute(Transaction((), tuple(deletes[at : at + OPERATIONS_MAX]), ()))

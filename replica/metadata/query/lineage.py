@@ -127,7 +127,7 @@ class LineageWalker:
                 continue
             # A staged output: its edges are written before it is published.
             del reached[each]
-            for key in [key for key in edges if each in key[:2]]:
+            for key in [edge for edge in edges if each in edge[:2]]:
                 del edges[key]
         return list(reached)
 

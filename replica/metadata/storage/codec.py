@@ -9,13 +9,12 @@ import msgspec
 
 from replica.client import KeyValue
 from replica.metadata.errors import UnitTooLarge
-from replica.metadata.model import OBJECT_BYTES_MAX, PURGED, RESERVED, AnyObject, Artifact, Point, TypeDef
+from replica.metadata.model import OBJECT_BYTES_MAX, PURGED, RESERVED, AnyObject, Artifact, TypeDef
 from replica.metadata.storage.addresses import MARK, to_uri
 from replica.metadata.storage.keys import Keys, type_number
 
 _objects: msgspec.msgpack.Decoder[AnyObject] = msgspec.msgpack.Decoder(AnyObject)
 _types = msgspec.msgpack.Decoder(TypeDef)
-decode_points: Final = msgspec.msgpack.Decoder(list[Point]).decode
 encode: Final = msgspec.msgpack.Encoder().encode
 
 

@@ -10,11 +10,13 @@ from replica.client import KeyValue
 from replica.client.ranges import PAGE_KEYS_MAX
 from replica.kv.operations import Range, prefix_end
 from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import hexadecimal, leading_id, trailing_id, type_range
+from replica.metadata.storage.keys import hexadecimal, id_range, leading_id, trailing_id, type_range
 from replica.metadata.storage.reads import FETCHES_MAX
 
 SKIPPED_KEYS_MAX: Final = 32
 """Keys of other objects that are worth reading to save one object's request."""
+
+ID_END: Final = (1 << 64) - 1
 
 
 async def scan_ids(db: Database, prefix: bytes, ids: Sequence[int], revision: int) -> list[list[KeyValue]]:
@@ -66,3 +68,14 @@ async def distinct_ids(db: Database, prefix: bytes, cursor: bytes = b"") -> Asyn
         identity = leading_id(prefix, page.items[0].key)
         cursor = hexadecimal(identity + 1)
         yield identity, cursor
+
+
+async def id_batches(db: Database, sample: bytes, revision: int) -> AsyncIterator[tuple[int, int]]:
+    """Split all ids into half-open ranges, each of which has about a page of the keys with the prefix ``sample``."""
+    first = 0
+    while first < ID_END:
+        listing = Range(*id_range(sample, first, ID_END), PAGE_KEYS_MAX, keys_only=True, revision=revision)
+        (page,) = await db.fetch_pages([listing])
+        last = leading_id(sample, page.items[-1].key) + 1 if page.more else ID_END
+        yield first, last
+        first = last

@@ -33,9 +33,6 @@ FIRST_LAYOUT: Final = 1
 PREFIX_BYTES_MAX: Final = 40
 PLAIN_BYTES_MAX: Final = 96
 
-WINDOW_STEPS: Final = 4096
-"""A chunk of metric points never crosses a multiple of this number of steps."""
-
 MLFLOW_WRITER: Final = (1 << 64) - 2
 """The writer number that all servers of MLflow's API share."""
 
@@ -332,6 +329,9 @@ class Keys:
     def rows_of(self, owner: int) -> bytes:
         return self.rows + hexadecimal(owner) + b"/"
 
+    def name_list(self, owner: int, digest: bytes) -> bytes:
+        return self.name_lists_of(owner) + digest
+
     def name_lists_of(self, owner: int) -> bytes:
         return self.name_lists + hexadecimal(owner) + b"/"
 
@@ -342,6 +342,14 @@ class Keys:
     def columns_of(self, owner: int, name: str | None = None) -> bytes:
         begin = self.columns + hexadecimal(owner) + b"/"
         return begin if name is None else begin + encode_text(name) + b"\x00"
+
+    def sequence(self, owner: int, name: str, origin: bytes) -> bytes:
+        """The prefix of a metric's columns that are `CONVERTED`, or `MERGED`."""
+        return self.columns_of(owner, name) + origin
+
+    def metric_in(self, key: bytes) -> bytes:
+        """The part of the key of a chunk, column or summary that identifies its owner and metric."""
+        return key[len(self.metrics) :].partition(b"\x00")[0]
 
     def envelope(self, sequence: bytes) -> bytes:
         """The envelope of the sequence of columns with this prefix."""
@@ -412,11 +420,6 @@ class Keys:
     def audit_record(self, hint: int, identity: int) -> bytes:
         """An audit record; ``hint`` is a revision before its commit."""
         return self.audit + hexadecimal(hint) + hexadecimal(identity)
-
-
-def window_of(chunk: bytes) -> int:
-    """Return the window of a chunk of points, given its key after the metric's prefix."""
-    return int(chunk[1:13], 16) - (1 << 48) if chunk.startswith(b"-") else int(chunk[:13], 16)
 
 
 def id_range(prefix: bytes, first: int, last: int) -> tuple[bytes, bytes]:

@@ -33,6 +33,7 @@ from replica.metadata.storage.reads import ReadSet, read_keys, read_snapshot
 OPERATIONS_MAX: Final = TRANSACTION_OPERATIONS_MAX
 """Maximum number of conditions and writes in one transaction."""
 
+Write = Put | Delete | Add
 Missing = Callable[[], NotCommitted]
 Taken = Callable[[KeyValue | None], NotCommitted]
 
@@ -64,7 +65,7 @@ class TransactionBuilder:
         self.created: set[int] = set()
         """The objects that it creates."""
         self._conditions: dict[Condition, None] = {}
-        self._writes: dict[bytes, Put | Delete | Add] = {}
+        self._writes: dict[bytes, Write] = {}
         self._deleted_ranges: list[DeleteRange] = []
         self._read_cache: dict[bytes, KeyValue | None] = {}
 
@@ -141,6 +142,9 @@ class TransactionBuilder:
 
     def put(self, key: bytes, value: bytes = b"", *, lease: int = 0) -> None:
         self._writes[key] = Put(key, value, lease)
+
+    def extend(self, writes: Iterable[Write]) -> None:
+        self._writes.update((write.key, write) for write in writes)
 
     def add(self, key: bytes, delta: int) -> None:
         self._writes[key] = Add(key, delta)

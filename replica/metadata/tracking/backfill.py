@@ -16,7 +16,7 @@ from replica.metadata.errors import resumed_elsewhere
 from replica.metadata.lifecycle.attempts import SUPERSEDED, read_attempts
 from replica.metadata.lifecycle.records import End, Header
 from replica.metadata.metrics.names import is_system_metric
-from replica.metadata.metrics.rows import Chunk
+from replica.metadata.metrics.rows import Series
 from replica.metadata.metrics.series import STEP_MAX
 from replica.metadata.model import Artifact
 from replica.metadata.objects.params import read_params
@@ -46,12 +46,12 @@ class Backfill(msgspec.Struct, frozen=True, kw_only=True):
     conflicts: set[str] = set()
     """The metrics for which a different stored value has been reported."""
 
-    async def filter_points(self, chunks: Sequence[Chunk]) -> list[Chunk]:
+    async def filter_points(self, series: Sequence[Series]) -> list[Series]:
         """Return the points before `end_step` whose metric has no value at their step. Raises `RunLost`."""
         if not self.accepts_points:
             raise resumed_elsewhere(self.run)
-        missing: list[Chunk] = []
-        for name, points in chunks:
+        missing: list[Series] = []
+        for name, points in series:
             first, last = points[0].step, min(points[-1].step + 1, STEP_MAX)
             stored = self.backend.points.metric(self.run, name, first=first, last=last, at=self.revision)
             steps = {point.step: point.value async for point in stored}

@@ -9,14 +9,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
 
-from replica.client import Compare, KeyValue, Put
+from replica.client import KeyValue
 from replica.client.errors import InvalidArgument, SynodError
 from replica.client.transport.interface import is_starting
-from replica.kv.operations import Simple, Transacted, Transaction
 from replica.metadata.backend import Backend
 from replica.metadata.errors import AlreadyExists, NotFound, RunLost, UnitTooLarge, WrongState
 from replica.metadata.lifecycle.attempts import AttemptStarter
@@ -24,7 +24,7 @@ from replica.metadata.lifecycle.creation import built_in_types, create_run, prep
 from replica.metadata.lifecycle.outputs import Publication
 from replica.metadata.lifecycle.records import End, Header
 from replica.metadata.lifecycle.states import is_unfinished, lease_ended, require_owned_run, run_keys, write_state
-from replica.metadata.metrics.rows import pack_rows
+from replica.metadata.metrics.appender import WriterCursor
 from replica.metadata.model import COMPLETE, FAILED, FILE_TYPE, MODEL_TYPE, RUN_TYPE, AnyObject, Artifact, Execution
 from replica.metadata.objects import staging
 from replica.metadata.objects.params import write_params
@@ -35,8 +35,7 @@ from replica.metadata.space.deleter import default_policy, delete_selection
 from replica.metadata.space.planner import Scope
 from replica.metadata.space.reports import REASONS
 from replica.metadata.storage.codec import decode_object, encode
-from replica.metadata.storage.keys import LAYOUT_3, EdgeCode
-from replica.metadata.storage.reads import ReadSet
+from replica.metadata.storage.keys import EdgeCode
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.tracking import points
 from replica.metadata.tracking.backfill import Backfill, plan_backfill
@@ -235,7 +234,7 @@ class Uploader:
         self._positions[log.writer], self._answered_at = _position(item), now()
 
     async def _upload_points(self, log: Log, batch: Batch) -> None:
-        backend, keys, run = self.backend, self.backend.keys, self.header.id
+        backend, run = self.backend, self.header.id
         records = [points.with_absolute_step(each, self.header) for each in batch.records if isinstance(each, Points)]
         cursor, revision = self._positions[log.writer]
         total = sum(len(each.values) for each in records)
@@ -246,40 +245,20 @@ class Uploader:
                 f"{log.path} is incomplete: it lacks records that the store has partly committed. "
                 "Upload a complete copy of it, or delete it with synod md sync --discard"
             )
-        key = keys.cursor(run, log.writer)
-        as_rows, layout_revision = backend.db.layout >= LAYOUT_3, backend.db.layout_revision
-        for logged in (pack_rows if as_rows else points.split)(points.to_chunks(records, done)):
-            chunks = logged if self.backfill is None else await self.backfill.filter_points(logged)
-            count = sum(len(some) for _, some in chunks)
+        for logged in backend.appender.split(points.to_series(records, done)):
+            series = logged if self.backfill is None else await self.backfill.filter_points(logged)
             done += sum(len(some) for _, some in logged)
             after = Cursor(batch.segment, batch.offset, batch.end, done) if done < total else _cursor_after(batch)
-            writes: list[Simple]
-            if not chunks:
-                read_set, writes = ReadSet(), []
-            elif as_rows:
-                add, puts = await backend.points.rows.writes(run, log.writer, revision, [chunks])
-                read_set, writes = ReadSet(), [*([] if self.points else [backend.merger.count_tails]), add, *puts]
-            else:
-                read_set, writes = await points.writes_for(backend, run, log.writer, chunks)
-            self._answered_at = now()
-            conditions = (
-                *read_set.conditions,
-                Compare(key, "mod", "=", revision),
-                Compare(keys.object(run), "exists", "=", 1),
-                Compare(keys.fence(run), "mod", "=", self.header.turn),
-                Compare(keys.layout, "mod", "=", layout_revision),
-            )
-            response = await backend.db.store.execute(Transaction(conditions, (*writes, Put(key, encode(after))), ()))
-            assert isinstance(response, Transacted)
-            backend.db.observe(response.revision)
-            if not response.succeeded:
+            writer, response = WriterCursor(log.writer, revision, encode(after), is_new=not self.points), None
+            with suppress(NotFound):  # reported below, as the loss of the run
+                response = await backend.appender.commit(run, series, writer, self.header.turn, self.note_answer)
+            if response is None:
                 await require_owned_run(backend, TransactionBuilder(backend.db, reading=True), self.header)
-                backend.db.check_layout(await backend.db.get_key(keys.layout))
                 await self._reload(log)
                 return
             revision = response.revision
             self._positions[log.writer] = Position(after, revision)
-            self.points, self.progress_at = self.points + count, now()
+            self.points, self.progress_at = self.points + sum(len(some) for _, some in series), now()
             with backend.merger.reporting_progress(self._note_progress):
                 await backend.merger.after_upload(run, response)
             if not after.points:

@@ -18,6 +18,8 @@ import msgspec
 from replica.client.errors import NotCommitted, TooLarge
 from replica.metadata.assets.versions import next_version
 from replica.metadata.errors import AliasMoved, AlreadyExists, InvalidValue, NotFound, WrongState
+from replica.metadata.metrics.columns import by_step
+from replica.metadata.metrics.points import validate_points
 from replica.metadata.model import (
     CANCELED,
     DRAFT,
@@ -433,13 +435,10 @@ class _Importer:
         try:
             if identity not in self._imported:
                 points = await self._missing(identity, record.metric, points)
-            # The last point of a step corrects the others, so commit those of one step in order.
-            while points:
-                first: dict[int, tuple[int, Any, int]] = {}
-                later = [each for each in points if first.setdefault(each[0], each) is not each]
-                await self._metadata.log_metrics(identity, {record.metric: list(first.values())})
-                self.report.added["points"] += len(first)
-                points = later
+            # The last point of a step corrects the others, so those of one step keep their order.
+            ordered = sorted(validate_points(record.metric, points), key=by_step)
+            await self._metadata.backend.appender.append(identity, [(record.metric, ordered)])
+            self.report.added["points"] += len(points)
         except InvalidValue as error:
             self.report.left_out[f"points: {error.reason}"] += len(points)
 

@@ -21,7 +21,6 @@ from replica.metadata.mlflow.models.entities import LoggedModel, LoggedModelData
 from replica.metadata.mlflow.models.locations import Locations
 from replica.metadata.mlflow.models.mapping import LoggedDetails
 from replica.metadata.mlflow.models.tags import write_first_tags, write_other_tags
-from replica.metadata.mlflow.points import PointLog
 from replica.metadata.mlflow.tags import split_tags, write_tags
 from replica.metadata.mlflow.validation import validate_count, validate_length
 from replica.metadata.model import (
@@ -50,10 +49,9 @@ _NOT_IN_NAMES: Final = "/:.%\"'"
 class LoggedModelStore:
     """Creates, changes and reads logged models. Every method raises `MlflowError` for an invalid request."""
 
-    def __init__(self, backend: Backend, experiments: ExperimentStore, points: PointLog, locations: Locations) -> None:
+    def __init__(self, backend: Backend, experiments: ExperimentStore, locations: Locations) -> None:
         self._backend, self._db = backend, backend.db
         self._experiments = experiments
-        self._points = points
         self._locations = locations
 
     async def create(
@@ -231,7 +229,9 @@ class LoggedModelStore:
     async def log_metrics(self, model_id: str, run_id: str, metrics: Iterable[Metric]) -> None:
         """Add any number of a run's points to a model. Idempotent."""
         model = await self.resolve(model_id)
-        await self._points.append(model.id, to_series(metrics, run_id, mapping.to_logged_info(model, {}).source_run_id))
+        await self._backend.appender.append_distinct(
+            model.id, to_series(metrics, run_id, mapping.to_logged_info(model, {}).source_run_id)
+        )
 
     async def write_metrics(
         self, txn: TransactionBuilder, model_id: str, run_id: str, metrics: Iterable[Metric]
@@ -239,7 +239,7 @@ class LoggedModelStore:
         """Like `log_metrics`, within a transaction."""
         model = await self._read_for_update(txn, model_id)
         series = to_series(metrics, run_id, mapping.to_logged_info(model, {}).source_run_id)
-        await self._points.write(txn, model.id, series)
+        await self._backend.appender.write_distinct(txn, model.id, series)
 
     async def _read_for_update(self, txn: TransactionBuilder, model_id: str) -> Artifact:
         external = await txn.get(self._db.keys.external(MODEL_PREFIX + model_id))

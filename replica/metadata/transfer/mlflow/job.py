@@ -249,7 +249,9 @@ class ImportJob:
                 last = max(steps) + 1 if max(steps) < STEP_MAX else None
                 async for point in self.metadata.metric(identity, name, first=min(steps), last=last):
                     missing.pop(point_order(point), None)
-            await self.store.points.append(identity, {name: each.values() for name, each in metrics.items() if each})
+            await self.backend.appender.append_distinct(
+                identity, {name: each.values() for name, each in metrics.items()}
+            )
             added = sum(map(len, metrics.values()))
             self.count("points", added=added, there=len(batch) - added)
 

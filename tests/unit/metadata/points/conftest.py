@@ -5,8 +5,7 @@ import pytest
 from replica.client import connect_async
 from replica.metadata import AsyncMetadata
 from replica.metadata.check import check
-from replica.metadata.metrics import columns, conversion, envelopes, merger, rewrite
-from replica.metadata.mlflow import rows
+from replica.metadata.metrics import chunks, columns, distinct, envelopes, merger, rewrite
 from replica.metadata.storage import database
 
 
@@ -35,9 +34,9 @@ def small(monkeypatch):
         columns: {"COLUMN_POINTS": 8},
         envelopes: {"BUCKET_POINTS_MIN": 2, "BUCKETS_MAX": 16},
         merger: {"TAIL_WEIGHT": 80, "MERGE_POINTS_MAX": 20, "WRITES_MAX": 4},
-        rows: {"TAIL_WEIGHT": 80},
+        distinct: {"TAIL_WEIGHT": 80},
         rewrite: {"WRITES_MAX": 10, "PAUSE_MAX_S": 0},
-        conversion: {"BATCH_CHUNKS": 3},
+        chunks: {"BATCH_CHUNKS": 3},
         database: {"PAUSE_MAX_S": 0.001},
     }.items():
         for name, limit in limits.items():

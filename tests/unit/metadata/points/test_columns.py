@@ -1,11 +1,14 @@
 """Rows and columns: exactness, and what writes, searches and plots cost."""
 
 import asyncio
+import copy
+import json
 import math
+import pickle
 import random
 import struct
 from contextlib import suppress
-from operator import itemgetter, methodcaller
+from operator import add, itemgetter, methodcaller
 from unittest.mock import AsyncMock
 
 import msgspec
@@ -21,6 +24,7 @@ from replica.metadata.metrics.columns import by_step, decode_column, encode_colu
 from replica.metadata.metrics.series import STEP_MAX
 from replica.metadata.mlflow import MlflowStore
 from replica.metadata.mlflow.entities import Metric
+from replica.metadata.results import Curve
 from replica.metadata.storage.keys import Keys
 from replica.metadata.tracking.uploader import Uploader
 from tests.support.rounds import Meter
@@ -178,13 +182,47 @@ async def test_a_large_result_is_packed_and_gives_the_same_frame(md, monkeypatch
     packed = await md.curves([run])
     rows = [[run.id, "a", 0, 1.0, 5], [run.id, "a", 1, 2.0, 6], [run.id, "b", 7, 3.0, 0]]
     assert packed.to_pandas().to_numpy().tolist() == plain.to_pandas().to_numpy().tolist() == rows
-    first = list.__getitem__(packed, 0).points
-    assert not isinstance(first, tuple)
-    assert (packed, first[-1], first[:1]) == (plain, Point(1, 2.0, 6), (Point(0, 1.0, 5),))
-    for take in (list, itemgetter(-1), itemgetter(slice(1)), methodcaller("pop"), lambda curves: [*reversed(curves)]):
-        assert msgspec.json.encode(take(await md.curves([run]))) == msgspec.json.encode(take(list(plain)))
+    assert [curve.steps.itemsize for curve in list.__iter__(packed)] == [8, 8]  # still in arrays
     assert type(packed[0].points) is tuple
     assert packed.to_pandas().to_numpy().tolist() == rows
+
+
+USES_OF_CURVES = {
+    "json": msgspec.json.encode,
+    "sorted json": lambda curves: msgspec.json.encode(curves, order="deterministic"),
+    "nested msgpack": lambda curves: msgspec.msgpack.encode({"curves": curves}),
+    "builtins": lambda curves: json.dumps(msgspec.to_builtins(curves)),
+    "json module": lambda curves: json.dumps(curves, default=msgspec.structs.astuple),
+    "convert": lambda curves: msgspec.convert(curves, list[Curve]),
+    "pickle": lambda curves: pickle.loads(pickle.dumps(curves)),
+    "deepcopy": copy.deepcopy,
+    "list": lambda curves: (isinstance(curves, list), len(curves), [*curves]),
+    "last": itemgetter(-1),
+    "slice": itemgetter(slice(None, None, -1)),
+    "pop": methodcaller("pop"),
+    "reversed": lambda curves: [*reversed(curves)],
+    "copy": methodcaller("copy"),
+    "add": lambda curves: curves + curves,
+    "add to a list": lambda curves: add([], curves),
+    "multiply": lambda curves: 2 * curves,
+    "sort": lambda curves: (curves.sort(key=lambda curve: msgspec.structs.astuple(curve)[1], reverse=True), [*curves]),
+}
+
+
+async def test_packed_curves_behave_like_a_list_of_curves(md, monkeypatch):
+    run = await md.put_execution("Train")
+    await md.log_metrics(run, {"a": [(0, 1.0, 5), (1, 2.0, 6)], "b": [(7, 3.0)]})
+    plain = list(await md.curves([run]))
+    monkeypatch.setattr(points, "UNPACKED_POINTS_MAX", 2)
+    searches = {
+        "equal": lambda curves: curves == plain,
+        "unequal": lambda curves: plain != curves,
+        "in": lambda curves: plain[1] in curves,
+        "index": methodcaller("index", plain[1]),
+    }
+    for name, use in (USES_OF_CURVES | searches).items():
+        result, expected = use(await md.curves([run])), use(list(plain))
+        assert (result, repr(result)) == (expected, repr(expected)), name
 
 
 @pytest.mark.usefixtures("small")

@@ -14,8 +14,8 @@ from replica.client import SynodError, connect_async
 from replica.metadata import AsyncMetadata
 from replica.metadata.check import check
 from replica.metadata.lifecycle.records import FORMATS, Begin, End, Header, OutputSpec
+from replica.metadata.metrics.chunks import pack_chunks
 from replica.metadata.tracking import spool
-from replica.metadata.tracking.points import split
 from replica.metadata.tracking.records import Cursor, Params, Points, Tags
 from replica.metadata.tracking.recovery import spooled_runs, upload_run
 from replica.metadata.tracking.spool import Log, LogWriter
@@ -190,15 +190,15 @@ async def test_a_copy_that_is_cut_within_a_half_committed_batch_is_reported_and_
     segment = tmp_path / "cut/k" / log.path.name / "00000000.log"
     segment.write_bytes(segment.read_bytes()[: segment.stat().st_size // 3 * kept + 5])
 
-    def interrupted(chunks):
-        yield next(split(chunks))
+    def interrupted(*arguments):
+        yield next(pack_chunks(*arguments))
         raise OSError("interrupted")
 
     async with connect_async("memory:") as store:
         md = AsyncMetadata(store)
         await store.put(md.keys.layout, b"2")
         with monkeypatch.context() as patch:
-            patch.setattr("replica.metadata.tracking.points.split", interrupted)
+            patch.setattr("replica.metadata.metrics.appender.pack_chunks", interrupted)
             await upload_run(md.backend, *spooled_runs([tmp_path / "whole"]))
         await md.upgrade()  # the rest of the batch becomes a row
         (cut,) = spooled_runs([tmp_path / "cut"])
