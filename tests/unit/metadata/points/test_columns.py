@@ -14,6 +14,7 @@ from unittest.mock import AsyncMock
 import msgspec
 import pytest
 
+from replica.client import MaybeCommitted
 from replica.client.errors import PermissionDenied, StorageFull
 from replica.console.curves import CurveCache
 from replica.kv.operations import Delete, DeleteRange
@@ -28,6 +29,7 @@ from replica.metadata.results import Curve
 from replica.metadata.storage.keys import Keys
 from replica.metadata.tracking.uploader import Uploader
 from tests.support.rounds import Meter
+from tests.unit.metadata.flaky import Flaky
 
 
 async def stored(md, prefix):
@@ -118,6 +120,31 @@ async def test_points_in_any_order_read_the_same_through_upgrade_merges_and_trun
         summary = (await other.summaries([run]))[run.id][name]
         assert (summary.last, summary.min) == (logged[-1].value, min(point.value for point in logged))
         assert (await CurveCache().draw(md, run.id, name, revision=await md.revision())).points == len(logged)
+
+
+@pytest.mark.parametrize("layout", [2])
+@pytest.mark.parametrize("metrics", [1, 100])
+async def test_chunks_are_stored_once_and_summarized_after_a_lost_response_and_a_resume(md, metrics):
+    run, names = await md.put_execution("Train", state="FAILED"), [f"m{number}" for number in range(metrics)]
+    store = Flaky(md.store, 0, before=False, once=True)
+    writer = AsyncMetadata(store)
+    for step in range(3):
+        await writer.log_metrics(run, {name: [(step, float(step))] for name in names})
+    await md.take_over(run.id, 0, 1)
+    execute = store.execute
+
+    async def lose_response(operation):
+        response = await execute(operation)
+        if response.succeeded and operation.then[0].key.startswith(md.keys.metrics):
+            raise MaybeCommitted("the response was lost")
+        return response
+
+    store.execute = lose_response
+    await writer.log_metrics(run, {name: [(1, -1.0)] for name in names})
+    assert await read(md, run, names[-1]) == [Point(0, 0.0), Point(1, -1.0)]
+    assert {(each.last, each.max) for each in (await md.summaries([run]))[run.id].values()} == {(-1.0, 0.0)}
+    assert len({item.create_revision for item in await stored(md, md.keys.metrics)}) == 2  # each batch is atomic
+    assert not await stored(md, md.keys.cursors)
 
 
 async def test_searches_see_unmerged_values_whatever_their_plan_and_after_compaction(md):
