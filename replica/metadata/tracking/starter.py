@@ -11,6 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from replica.metadata.backend import Backend
+from replica.metadata.errors import InvalidValue
 from replica.metadata.lifecycle.attempts import AttemptStarter
 from replica.metadata.lifecycle.creation import create_run, prepare_run
 from replica.metadata.lifecycle.records import ATTEMPT_FORMAT, Attempt, Begin, Header
@@ -41,7 +42,7 @@ class RunSpec(msgspec.Struct, frozen=True, kw_only=True):
     """The run starts even if the store is unreachable, and is created there later."""
     attempt: Attempt | None = None
     """Names the run to resume or to join, for a job that may have several processes."""
-    resumed: int | None = None
+    resumed: int | str | None = None
     step: int | None = None
     reopen: bool = False
     """Without `attempt`: the run to resume, the step at which it continues, and whether it may be complete."""
@@ -58,6 +59,7 @@ class RunStarter:
 
     async def start(self) -> tuple[Owner | Participant, int | None]:
         """Return the process's role, and its first default step; None if only the store knows that."""
+        await self._identify_runs()
         backend, spec, attempt = self._backend, self._spec, self._spec.attempt
         header = Header(
             key=uuid.uuid4().hex, url=backend.db.store.url, prefix=backend.keys.prefix.decode(), actor=backend.db.actor
@@ -71,6 +73,17 @@ class RunStarter:
         if (attempt := role.header.attempt) is None:
             return role, self._first_step
         return role, attempt.step if attempt.first_step is None else attempt.first_step
+
+    async def _identify_runs(self) -> None:
+        """Look up the run to resume, and a parent's ``#number``. The spool and the other ranks know neither form."""
+        spec, identify = self._spec, self._backend.resolver.identify
+        if spec.attempt is not None and not spec.deferrable:
+            spec = replace(spec, attempt=replace(spec.attempt, run=await identify(spec.attempt.run)))
+        if str(parent := spec.begin.parent).startswith("#"):
+            if spec.config.offline:
+                raise InvalidValue(f"the parent {parent} cannot be looked up offline: give its full id")
+            spec = replace(spec, begin=replace(spec.begin, parent=await identify(str(parent))))
+        self._spec, self._begin = spec, spec.begin
 
     async def _join(self, header: Header) -> Participant:
         spec = self._spec
@@ -121,9 +134,10 @@ class RunStarter:
         if spec.resumed is None:
             run = await create_run(backend, spec.begin, await prepare_run(backend, self._heartbeat.grant))
         else:
-            await recover_attempts(backend, replace(header, id=spec.resumed), spec.config.storage_options)
+            resumed = await backend.resolver.identify(spec.resumed)
+            await recover_attempts(backend, replace(header, id=resumed), spec.config.storage_options)
             lease = await prepare_run(backend, self._heartbeat.grant)
-            run, fence, contexts = await resume_run(backend, spec.resumed, lease, spec.step, reopen=spec.reopen)
+            run, fence, contexts = await resume_run(backend, resumed, lease, spec.step, reopen=spec.reopen)
             if spec.step is None:
                 self._first_step = await next_step(backend, run.id)
             self._begin = Begin(type=run.type, contexts=[*contexts])
