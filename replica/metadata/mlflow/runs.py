@@ -22,12 +22,12 @@ from replica.metadata.identifiers import (
 from replica.metadata.lifecycle import editing, trash
 from replica.metadata.lifecycle.experiments import experiments_of
 from replica.metadata.lifecycle.states import UNLEASED, report_state, write_run
+from replica.metadata.metrics.appender import RelatedKeys
 from replica.metadata.mlflow import mapping
 from replica.metadata.mlflow.entities import ACTIVE, Pair, Run, RunData, RunInfo, RunInputs, Status, to_pairs
 from replica.metadata.mlflow.errors import MlflowError, already_exists, invalid, not_found
 from replica.metadata.mlflow.experiments import ExperimentStore, normalize_id, require_active
 from replica.metadata.mlflow.mapping import PARENT_TAG, RUN_NAME_TAG, SPELLING
-from replica.metadata.mlflow.points import RelatedKeys
 from replica.metadata.mlflow.tags import split_tags, write_tags
 from replica.metadata.mlflow.validation import (
     KEY_CHARACTERS_MAX,
