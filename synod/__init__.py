@@ -76,7 +76,7 @@ if TYPE_CHECKING:
         WrongState,
         WrongValue,
     )
-    from replica.metadata.tracking.fluent import (
+    from replica.metadata.fluent import (
         connect,
         connect_async,
         download,
@@ -161,7 +161,7 @@ _MODULES = ("replica.client", "replica.metadata", "replica.datasets.content")
 
 def __getattr__(name: str) -> Any:
     if name in __all__:
-        for module in ("replica.metadata.tracking.fluent",) if name.islower() else _MODULES:
+        for module in ("replica.metadata.fluent",) if name.islower() else _MODULES:
             if (found := getattr(import_module(module), name, None)) is not None:
                 globals()[name] = found
                 return found

@@ -12,12 +12,11 @@ from starlette.responses import Response
 from replica.console.columns import note_tag
 from replica.console.forms import read_form, referring_path
 from replica.console.rendering import redirect
-from replica.metadata import Artifact, Context
+from replica.metadata import Artifact, AsyncMetadata, Context
 from replica.metadata.lifecycle.trash import set_experiment_deleted
-from replica.metadata.mlflow.store import MlflowStore
 from replica.metadata.model import EXPERIMENT, MODEL_TYPE, asset_name_of, is_deleted
 
-Action = Callable[[MlflowStore, int, Mapping[str, str]], Awaitable[object]]
+Action = Callable[[AsyncMetadata, int, Mapping[str, str]], Awaitable[object]]
 
 
 async def apply_action(request: Request) -> Response:
@@ -26,50 +25,44 @@ async def apply_action(request: Request) -> Response:
     action = ACTIONS.get(request.path_params["what"])
     if action is None:
         raise HTTPException(404, "Nothing was changed: unknown action")
-    await action(
-        MlflowStore(request.state.visitor.metadata, request.app.state.artifacts.uri), request.path_params["id"], fields
-    )
+    await action(request.state.visitor.metadata, request.path_params["id"], fields)
     return redirect(request, referring_path(request))
 
 
-async def _note(store: MlflowStore, identity: int, fields: Mapping[str, str]) -> None:
-    await store.metadata.tag(
-        identity, {note_tag(await store.metadata.tags(identity)): fields.get("text", "").strip() or None}
-    )
+async def _note(metadata: AsyncMetadata, identity: int, fields: Mapping[str, str]) -> None:
+    await metadata.tag(identity, {note_tag(await metadata.tags(identity)): fields.get("text", "").strip() or None})
 
 
-async def _model_alias(store: MlflowStore, identity: int, fields: Mapping[str, str]) -> None:
-    found = await store.metadata.get(identity)
+async def _model_alias(metadata: AsyncMetadata, identity: int, fields: Mapping[str, str]) -> None:
+    found = await metadata.get(identity)
     if not (isinstance(found, Artifact) and found.type == MODEL_TYPE and found.version):
         raise HTTPException(400, "Nothing was changed: this is not a version of a model")
     word = fields.get("alias", "").strip().removeprefix("@")
-    await store.metadata.backend.aliases.set_alias(f"{asset_name_of(found)}@{word}", found)
+    await metadata.backend.aliases.set_alias(f"{asset_name_of(found)}@{word}", found)
 
 
-async def _rollback(store: MlflowStore, identity: int, fields: Mapping[str, str]) -> None:
+async def _rollback(metadata: AsyncMetadata, identity: int, fields: Mapping[str, str]) -> None:
     """Roll back only if the target is still the one that the page showed; 0 stands for none."""
-    await store.metadata.rollback(
-        fields.get("name", ""), stage=fields.get("stage") or None, if_current=identity or None
-    )
+    await metadata.rollback(fields.get("name", ""), stage=fields.get("stage") or None, if_current=identity or None)
 
 
-async def _restore_experiment(store: MlflowStore, identity: int, _fields: Mapping[str, str]) -> None:
-    found = await store.metadata.get(identity)
+async def _restore_experiment(metadata: AsyncMetadata, identity: int, _fields: Mapping[str, str]) -> None:
+    found = await metadata.get(identity)
     if not (isinstance(found, Context) and found.type == EXPERIMENT and is_deleted(found)):
         raise HTTPException(400, "Nothing was changed: this is not a deleted experiment")
-    await set_experiment_deleted(store.metadata.backend, found.id, deleted=False)
+    await set_experiment_deleted(metadata.backend, found.id, deleted=False)
 
 
 ACTIONS: Final[dict[str, Action]] = {
-    "alias": lambda store, ref, form: store.metadata.alias(form.get("alias", "").strip(), ref),
-    "remove-alias": lambda store, ref, form: store.metadata.alias(form.get("alias", ""), None, if_current=ref),
+    "alias": lambda metadata, ref, form: metadata.alias(form.get("alias", "").strip(), ref),
+    "remove-alias": lambda metadata, ref, form: metadata.alias(form.get("alias", ""), None, if_current=ref),
     "model-alias": _model_alias,
-    "stage": lambda store, ref, form: store.metadata.set_stage(ref, form.get("stage", "")),
+    "stage": lambda metadata, ref, form: metadata.set_stage(ref, form.get("stage", "")),
     "rollback": _rollback,
     "restore-experiment": _restore_experiment,
-    "archive": lambda store, ref, _: store.metadata.archive(ref),
-    "unarchive": lambda store, ref, _: store.metadata.unarchive(ref),
-    "tag": lambda store, ref, form: store.metadata.tag(ref, {form.get("name", "").strip(): form.get("value", "")}),
-    "remove-tag": lambda store, ref, form: store.metadata.tag(ref, {form.get("name", ""): None}),
+    "archive": lambda metadata, ref, _: metadata.archive(ref),
+    "unarchive": lambda metadata, ref, _: metadata.unarchive(ref),
+    "tag": lambda metadata, ref, form: metadata.tag(ref, {form.get("name", "").strip(): form.get("value", "")}),
+    "remove-tag": lambda metadata, ref, form: metadata.tag(ref, {form.get("name", ""): None}),
     "note": _note,
 }

@@ -58,8 +58,8 @@ from replica.metadata.results import Curve, Curves, History, Lineage, Page, Summ
 from replica.metadata.space.reports import Deletion, Usage
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.sync import Metadata, SyncChanges, SyncLoad
+from replica.metadata.sync_run import SyncRun
 from replica.metadata.tracking.run import Run
-from replica.metadata.tracking.sync_run import SyncRun
 
 __all__ = [
     # APIs

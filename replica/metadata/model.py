@@ -15,7 +15,7 @@ from typing import Any, Final, Literal, TypeAlias
 
 import msgspec
 
-from replica.metadata.rendering import tables
+from replica.metadata import display
 
 Kind: TypeAlias = Literal["artifact", "execution", "context"]
 KINDS: Final[tuple[Kind, ...]] = ("artifact", "execution", "context")
@@ -168,7 +168,7 @@ class Object(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     def __repr__(self) -> str:
         state = getattr(self, "state", "")
-        return tables.object_repr(type(self).__name__, self.label, self.id, state, self.properties)
+        return display.object_repr(type(self).__name__, self.label, self.id, state, self.properties)
 
 
 class Artifact(Object, frozen=True, kw_only=True, omit_defaults=True, tag_field="k", tag="a"):

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any, SupportsIndex, overload
 
 import msgspec
 
+from replica.metadata import display
 from replica.metadata.model import AnyObject, Edge, MetricSummary, Point
-from replica.metadata.rendering import tables
 from replica.output import printable
 
 if TYPE_CHECKING:
@@ -44,11 +44,11 @@ class Page(msgspec.Struct, frozen=True, kw_only=True):
 
         Warns if there are more rows, unless ``partial``.
         """
-        frame = tables.to_frame(_object_rows(self.items))
-        return tables.mark_incomplete(frame, self._omitted(), warn=not partial)
+        frame = display.to_frame(_object_rows(self.items))
+        return display.mark_incomplete(frame, self._omitted(), warn=not partial)
 
     def _repr_html_(self) -> str:
-        return tables.html_table(_object_rows(self.items), self._omitted())
+        return display.html_table(_object_rows(self.items), self._omitted())
 
     def _omitted(self) -> str:
         if self.next is None:
@@ -76,18 +76,18 @@ class Lineage(msgspec.Struct, frozen=True, kw_only=True):
 
         Warns if there are more rows, unless ``partial``.
         """
-        frame = tables.to_frame(self._rows(), index=None)
-        return tables.mark_incomplete(frame, self._omitted(), warn=not partial)
+        frame = display.to_frame(self._rows(), index=None)
+        return display.mark_incomplete(frame, self._omitted(), warn=not partial)
 
     def _repr_html_(self) -> str:
-        return tables.html_table(self._rows(), self._omitted())
+        return display.html_table(self._rows(), self._omitted())
 
     def _omitted(self) -> str:
         if not self.cut:
             return ""
         return "There are more edges: a limit stopped the traversal at the nodes in cut."
 
-    def _rows(self) -> list[tables.Row]:
+    def _rows(self) -> list[display.Row]:
         return [
             {
                 "source": self.nodes[each.source].label,
@@ -116,11 +116,11 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
 
         Warns if there are more rows, unless ``partial``.
         """
-        frame = tables.to_frame(_object_rows(self.states), index="revision")
-        return tables.mark_incomplete(frame, self._omitted(), warn=not partial)
+        frame = display.to_frame(_object_rows(self.states), index="revision")
+        return display.mark_incomplete(frame, self._omitted(), warn=not partial)
 
     def _repr_html_(self) -> str:
-        return tables.html_table(_object_rows(self.states), self._omitted())
+        return display.html_table(_object_rows(self.states), self._omitted())
 
     def _omitted(self) -> str:
         if self.complete:
@@ -135,10 +135,10 @@ class Summaries(dict[int, dict[str, MetricSummary]]):
         """Return a DataFrame by id, with the columns ``NAME`` (the last value), ``NAME.step``, ``.min`` and
         ``.max``.
         """
-        return tables.to_frame(_metric_rows(self))
+        return display.to_frame(_metric_rows(self))
 
     def _repr_html_(self) -> str:
-        return tables.html_table(_metric_rows(self))
+        return display.html_table(_metric_rows(self))
 
 
 class Curve(msgspec.Struct, frozen=True, kw_only=True):
@@ -236,12 +236,12 @@ class Curves(list[Curve]):
         """Return a DataFrame with a row for each point."""
         stored: list[Curve | PackedCurve] = list(super().__iter__())
         if not any(isinstance(curve, PackedCurve) for curve in stored):
-            return tables.to_frame(self._rows(), index=None)
+            return display.to_frame(self._rows(), index=None)
         try:
             import numpy as np
             import pandas as pd
         except ImportError:
-            raise tables.missing_pandas() from None
+            raise display.missing_pandas() from None
         curves = list(map(_pack, stored))
         sizes = [len(curve.steps) for curve in curves]
         # As objects, the rows share their metric's name instead of each holding a copy.
@@ -256,9 +256,9 @@ class Curves(list[Curve]):
         return pd.DataFrame(columns, copy=False)
 
     def _repr_html_(self) -> str:
-        return tables.html_table(self._rows())
+        return display.html_table(self._rows())
 
-    def _rows(self) -> list[tables.Row]:
+    def _rows(self) -> list[display.Row]:
         return [
             {
                 "id": each.owner,
@@ -280,7 +280,7 @@ def _pack(curve: Curve | PackedCurve) -> PackedCurve:
     return packed
 
 
-def _object_rows(objects: Iterable[AnyObject]) -> list[tables.Row]:
+def _object_rows(objects: Iterable[AnyObject]) -> list[display.Row]:
     return [
         {
             "id": each.id,
@@ -296,8 +296,8 @@ def _object_rows(objects: Iterable[AnyObject]) -> list[tables.Row]:
     ]
 
 
-def _metric_rows(summaries: Mapping[int, Mapping[str, MetricSummary]]) -> list[tables.Row]:
-    rows: list[tables.Row] = []
+def _metric_rows(summaries: Mapping[int, Mapping[str, MetricSummary]]) -> list[display.Row]:
+    rows: list[display.Row] = []
     for identity, metrics in summaries.items():
         row: dict[str, Any] = {"id": identity}
         for name, each in metrics.items():

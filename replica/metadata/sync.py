@@ -17,8 +17,8 @@ from replica.metadata.model import Change, Kind, Promotion, Ref
 from replica.metadata.storage.database import PREFIX
 from replica.metadata.storage.keys import Keys
 from replica.metadata.store import AsyncMetadata
+from replica.metadata.sync_run import SyncRun
 from replica.metadata.tracking.run import Run
-from replica.metadata.tracking.sync_run import SyncRun
 
 if TYPE_CHECKING:
     from replica.datasets.content import Cache, Data

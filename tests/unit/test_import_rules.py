@@ -197,7 +197,7 @@ def test_an_allowed_import_in_consensus_passes(statement):
     [
         ("replica", {"click", "grpc", "lmdb", "msgspec", "uvloop"}),
         ("synod", {"asyncio", "click", "grpc", "msgspec", "numpy", "replica.client"}),
-        ("replica.metadata.tracking.fluent", {"fsspec", "lmdb", "numpy", "pandas", "pyarrow", "replica.node"}),
+        ("replica.metadata.fluent", {"fsspec", "lmdb", "numpy", "pandas", "pyarrow", "replica.node"}),
         ("replica.consensus", {"grpc", "lmdb", "uvloop"}),
         ("replica.driver.protocol_driver", {"grpc", "lmdb", "replica.storage", "uvloop"}),
         ("replica.kv", {"grpc", "lmdb", "uvloop"}),

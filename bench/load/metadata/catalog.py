@@ -14,8 +14,8 @@ import msgspec
 from bench.load.metadata.ledger import RunLedger, metric_values
 from bench.workloads.config import Tracking
 from replica.metadata import Metadata, SyncRun
+from replica.metadata.fluent import start_run
 from replica.metadata.model import RUN_TYPE
-from replica.metadata.tracking.fluent import start_run
 
 EXPERIMENT: Final = "bench"
 PARAMS: Final = {"lr": 0.01, "batch": 64, "optimizer": "adam", "layers": 4, "dropout": 0.1}

@@ -23,7 +23,7 @@ from bench.load.metadata.user import User
 from bench.workloads.calls import CALLS, WRITING_CALLS, call_sequence, needs_console
 from bench.workloads.config import Workload
 from replica.metadata import Metadata
-from replica.metadata.tracking.fluent import connect
+from replica.metadata.fluent import connect
 
 WARM_UP_THREADS: Final = 4
 """Users that connect at once. More would time out on a small machine."""

@@ -10,7 +10,7 @@ from bench.load.metadata.console import ConsoleConnection
 from bench.workloads.calls import WRITING_CALLS
 from replica.client import SynodError
 from replica.metadata import Metadata
-from replica.metadata.tracking.fluent import connect
+from replica.metadata.fluent import connect
 
 
 class User:

@@ -21,7 +21,7 @@ from bench.micro.micro_metadata.databases import PostgreSQLUnavailable, postgres
 from bench.micro.micro_metadata.mlflow_api import Timing, cpu_times, fill_postgresql, fill_synod, process_family
 from bench.micro.micro_metadata.mlflow_server import mlflow_environment, mlflow_server
 from deploy import Cluster
-from replica.metadata.tracking.fluent import runs
+from replica.metadata.fluent import runs
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:

@@ -157,8 +157,8 @@ def cancel(*, ref: str, as_json: bool, **connection: Any) -> None:
 def download(*, ref: str, name: str | None, target: str | None, as_json: bool, **connection: Any) -> None:
     """Download a model or data set (classifier@production), or the file NAME of a run, and print its path."""
     from replica.datasets.content import ContentError
+    from replica.metadata.fluent import find_artifact
     from replica.metadata.tracking.files import fetch_files
-    from replica.metadata.tracking.fluent import find_artifact
 
     with open_metadata(as_json=as_json, **connection) as metadata:
         artifact = find_artifact(metadata, ref, name)

@@ -1,1 +1,1 @@
-"""Text, HTML, pandas and Graphviz renderings of metadata objects and query results."""
+"""Query results as graphs and as the data frame of runs."""

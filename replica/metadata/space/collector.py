@@ -33,7 +33,7 @@ from replica.metadata.storage.transaction import OPERATIONS_MAX
 from replica.platforms import native_path
 
 if TYPE_CHECKING:
-    from replica.metadata.space.file_storage import StoredDirectory, StoredFile
+    from replica.metadata.storage.file_storage import StoredDirectory, StoredFile
 
 GROUPS_IN_FLIGHT: Final = 32
 DELETES_MAX: Final = OPERATIONS_MAX - 2
@@ -204,7 +204,7 @@ class FileCollector:
 
     def _locate(self, garbage: list[Garbage]) -> tuple[StoredDirectory, list[dict[str, int]]] | None:
         """Return a group's directory and the sizes of each entry's files, or None if it is out of reach. Blocks."""
-        from replica.metadata.space.file_storage import StoredDirectory
+        from replica.metadata.storage.file_storage import StoredDirectory
 
         policy, path, empty = self._policy, garbage[0].path, None
         registered = any(entry.registration for entry in garbage)

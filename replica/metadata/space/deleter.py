@@ -218,7 +218,7 @@ async def _remove_files(backend: Backend, policy: Policy | None, report: Deletio
 
 
 async def _delete_traces(backend: Backend, policy: Policy | None, report: Deletion, experiments: set[int]) -> None:
-    from replica.metadata.traces.retention import TraceDeleter
+    from replica.metadata.space.traces import TraceDeleter
     from replica.metadata.traces.store import open_traces
 
     try:

@@ -130,7 +130,7 @@ class GarbageCollector:
         self, policy: Policy, expired_ms: int | None, report: Deletion, progress: Progress
     ) -> None:
         """Delete the traces that have expired or lost their experiment, and remove the files that no trace names."""
-        from replica.metadata.traces.retention import TraceDeleter
+        from replica.metadata.space.traces import TraceDeleter
         from replica.metadata.traces.store import open_traces
 
         traces = await open_traces(self._backend, policy.roots[0], policy.storage_options)
@@ -200,7 +200,7 @@ class GarbageCollector:
 
     async def _list_uploads(self, policy: Policy, report: Deletion) -> dict[bytes, Garbage]:
         """Return every upload in this store's directories of the roots, as it would be if it were unregistered."""
-        from replica.metadata.space.file_storage import StoredDirectory
+        from replica.metadata.storage.file_storage import StoredDirectory
 
         uploads: dict[bytes, Garbage] = {}
         for store in filter(None, (await self._backend.files.identity.read(), *policy.adopt)):

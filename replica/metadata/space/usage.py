@@ -143,7 +143,7 @@ class _Tally:
 
     async def _files_of(self, group: list[tuple[FilePath, Artifact]]) -> list[tuple[Artifact, int]]:
         """Return the size of each file of a group, with one artifact that needs it."""
-        from replica.metadata.space.file_storage import StoredDirectory
+        from replica.metadata.storage.file_storage import StoredDirectory
 
         group.sort(key=lambda pair: pair[1].created)
         (path, oldest), errors = group[0], self._usage.garbage.errors

@@ -26,9 +26,9 @@ from replica.datasets.content.file_store import write_chunks
 from replica.datasets.content.listing import RESERVED_PREFIX
 from replica.datasets.content.sources import Source
 from replica.metadata.errors import InvalidValue
-from replica.metadata.space.file_storage import StoredDirectory
 from replica.metadata.storage.addresses import root_uri
 from replica.metadata.storage.file_paths import STORE_ID, STORES, hash_path, prefix_tag, to_location
+from replica.metadata.storage.file_storage import StoredDirectory
 from replica.metadata.traces.model import Span, SpanBatch, TraceRecord
 
 TRACE_BYTES_MAX: Final = 128 << 20

@@ -312,7 +312,7 @@ async def test_gc_removes_old_links_to_traces_that_never_arrived(site, monkeypat
     run = (await site.http.post(V2 + "runs/create", json={"experiment_id": site.experiment})).json()["run"]["info"]
     await site.http.post(V2 + "traces/link-to-run", json={"trace_ids": [ONE, TWO], "run_id": run["run_id"]})
     await site.md.gc(grace_s=0)
-    monkeypatch.setattr("replica.metadata.traces.retention.now_ms", lambda: now_ms() + 2 * 86_400_000)
+    monkeypatch.setattr("replica.metadata.space.traces.now_ms", lambda: now_ms() + 2 * 86_400_000)
     await site.md.gc(dry_run=True)
     await site.other.start(ONE)
     await site.md.gc()

@@ -25,9 +25,11 @@ PICKLED_NAMES = {
     "search": "Beside",
     "sync": "Metadata _rebuild",
     "tracking.blocking": "_as_worker",
+    "tracking.fluent": "start_run",
     "tracking.recorder": "RunConfig",
     "tracking.records": "Begin Header",
     "tracking.run": "_as_worker",
+    "tracking.sync_run": "_as_worker",
     "tracking.worker": "RunHandle",
     "transfer.importing": "Brought",
 }

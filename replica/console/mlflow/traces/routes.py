@@ -22,10 +22,10 @@ from replica.metadata.mlflow.traces.logger import missing_trace, storable_tags
 from replica.metadata.mlflow.traces.metrics import MetricQuery, correlate, query_metrics
 from replica.metadata.mlflow.traces.search import expected_spans
 from replica.metadata.space.reports import Deletion
+from replica.metadata.space.traces import TraceDeleter
 from replica.metadata.storage.trace_keys import TIME_MS_MAX
 from replica.metadata.traces.files import TRACE_BYTES_MAX, UPLOADED_SPANS
 from replica.metadata.traces.model import Span, TraceInfo, TraceRecord
-from replica.metadata.traces.retention import TraceDeleter
 
 IDS_MAX: Final = 10_000
 

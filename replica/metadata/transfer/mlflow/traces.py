@@ -11,9 +11,9 @@ import msgspec
 from replica.client.errors import TooLarge
 from replica.datasets.content.errors import ContentError
 from replica.metadata.errors import InvalidValue
+from replica.metadata.space.traces import delete_traces
 from replica.metadata.traces.files import TRACE_BYTES_MAX, UPLOADED_SPANS
 from replica.metadata.traces.model import LOCATION_TAG, SOURCE_RUN, SPANS_LOCATION_TAG, Span, Trace, TraceInfo
-from replica.metadata.traces.retention import delete_traces
 from replica.metadata.traces.store import TraceStore
 from replica.metadata.transfer.mlflow.artifacts import ArtifactCopier
 from replica.metadata.transfer.mlflow.baselines import Baselines, Fields, Merge, prefixed, select

@@ -7,7 +7,7 @@ import pytest
 from replica.metadata import AlreadyExists, AsyncMetadata, Metadata, NotFound, WrongState
 from replica.metadata.model import SERIAL_BITS
 from replica.metadata.storage.serials import BLOCK_SERIALS
-from replica.metadata.tracking.sync_run import SyncRun
+from replica.metadata.sync_run import SyncRun
 
 from .calls import LOW_LEVEL, READS, RUN_CALLS, WRITES
 

@@ -9,7 +9,8 @@ import pytest
 import synod
 from replica.client.errors import WrongCluster
 from replica.client.options import make_options
-from replica.metadata.tracking import connections, fluent, uploader
+from replica.metadata import fluent
+from replica.metadata.tracking import connections, uploader
 from replica.metadata.tracking.connections import ConnectionCache
 from replica.metadata.tracking.owner import ANSWER_TIMEOUT_S
 from tests.support.trainings import wait_until

@@ -12,8 +12,8 @@ from replica.metadata import AsyncMetadata, InvalidValue, WrongState
 from replica.metadata.check import check
 from replica.metadata.model import now_ms
 from replica.metadata.space import gc
-from replica.metadata.space.file_storage import StoredDirectory
 from replica.metadata.storage.file_paths import parse_path, upload_directory
+from replica.metadata.storage.file_storage import StoredDirectory
 from tests.support.space import contents, create_delete_and_collect, fetch, share, train
 
 EVERYTHING = {"grace_s": 0, "unregistered": True, "legacy": True}

@@ -10,7 +10,7 @@ import pytest
 
 import synod
 from replica.client.errors import Unavailable
-from replica.metadata.space.file_storage import StoredDirectory
+from replica.metadata.storage.file_storage import StoredDirectory
 from replica.metadata.tracking import file_queue, files
 from replica.metadata.tracking.file_queue import FileQueue
 from replica.metadata.tracking.files import StorageUnreachable, UploadFailed, fetch_files

@@ -12,11 +12,11 @@ from click.testing import CliRunner
 
 import synod
 from replica.cli.md.tracking import sync
-from replica.metadata import InvalidValue, NotFound, RunLost, WrongState
+from replica.metadata import InvalidValue, NotFound, RunLost, WrongState, fluent
 from replica.metadata.check import check
 from replica.metadata.lifecycle import attempts
 from replica.metadata.model import DELETED_PROPERTY, now_ms
-from replica.metadata.tracking import fluent, owner, ranks, worker
+from replica.metadata.tracking import owner, ranks, worker
 from replica.metadata.tracking.launch import detect_launch
 from replica.metadata.tracking.recovery import spooled_runs, upload_run
 from replica.metadata.tracking.spool import Liveness, Log

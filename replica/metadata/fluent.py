@@ -24,6 +24,7 @@ from replica.metadata.objects.tags import validate_tags
 from replica.metadata.properties import validate_name
 from replica.metadata.storage.database import PREFIX
 from replica.metadata.sync import Metadata
+from replica.metadata.sync_run import SyncRun
 from replica.metadata.tracking.connections import CONNECTIONS
 from replica.metadata.tracking.files import fetch_files
 from replica.metadata.tracking.launch import detect_launch, validate_label
@@ -35,7 +36,6 @@ from replica.metadata.tracking.run import Run, run_config
 from replica.metadata.tracking.settings import LOCAL_URL, local_store, logger
 from replica.metadata.tracking.shutdown import survive_exit
 from replica.metadata.tracking.starter import RunSpec
-from replica.metadata.tracking.sync_run import SyncRun
 from replica.metadata.tracking.system_metrics import SystemMonitor
 from replica.metadata.tracking.uncaught import LAST_STATEMENT
 from replica.metadata.tracking.worker import Participant

@@ -10,9 +10,9 @@ from typing import Final
 
 from replica.datasets.content.errors import UnsafeName
 from replica.metadata.model import now_ms
-from replica.metadata.space.file_storage import StoredDirectory
 from replica.metadata.space.reports import Deletion, Reason, Size
 from replica.metadata.storage.database import reclaiming
+from replica.metadata.storage.file_storage import StoredDirectory
 from replica.metadata.storage.id_scan import distinct_ids
 from replica.metadata.storage.trace_keys import TIME_MS_MAX, position
 from replica.metadata.storage.transaction import TransactionBuilder
