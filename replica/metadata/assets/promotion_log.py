@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from replica.client import KeyValue
+from replica.client.ranges import successor
 from replica.kv.operations import prefix_end
 from replica.metadata.assets.stages import ACTIVE_STAGES, stage_of
 from replica.metadata.model import MODEL_STAGE_TAG, MODEL_TYPE, PUBLISHED, Artifact, StageChange, asset_name_of, now_ms
@@ -130,7 +131,7 @@ class PromotionLog:
         prefix = self._keys.promotions_of(asset)
         pages = self._db.scan(prefix, prefix_end(prefix), txn.revision, keys_only=True, page=DELETED_PER_TRANSACTION)
         if page := await anext(pages, None):
-            txn.delete_range(prefix, page[-1].key + b"\x00")
+            txn.delete_range(prefix, successor(page[-1].key))
         return not page or await anext(pages, None) is None
 
     def _append(self, txn: TransactionBuilder, asset: int, record: PromotionRecord) -> None:

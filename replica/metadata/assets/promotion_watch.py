@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from replica.client import AsyncWatch
 from replica.client.errors import Closed, Compacted, Indefinite, Overloaded, Unavailable
+from replica.client.ranges import successor
 from replica.kv.operations import prefix_end
 from replica.metadata.assets.promotions import Pointer, PromotionStore, validate_pointer
 from replica.metadata.errors import NotFound
@@ -60,7 +61,7 @@ class PromotionWatch:
         """Start a watch. Use `AsyncMetadata.watch_promotions` instead."""
         validate_pointer(name, stage)
         keys, pointer = db.keys, await store.pointer(name, stage, await db.revision())
-        ranges = [(keys.alias(name), keys.alias(name) + b"\x00")]
+        ranges = [(keys.alias(name), successor(keys.alias(name)))]
         if stage is not None:
             if (
                 not pointer.asset

@@ -199,7 +199,7 @@ class RunStore:
         merger, ended = self._backend.merger, set[int]()
 
         async def build(txn: TransactionBuilder) -> RunInfo:
-            before = await self.read_active(txn, run_id, lambda identity: self._keys.run_markers(identity)[1:])
+            before = await self.read_active(txn, run_id, lambda identity: [self._keys.run_markers(identity)[1]])
             after = msgspec.structs.replace(_with_status(before, status, end_time), name=name or before.name)
             if status is not None:
                 after = await report_state(self._backend, txn, before, after)
