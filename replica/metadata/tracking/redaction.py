@@ -23,6 +23,21 @@ _VOCABULARY_NAME: Final = re.compile(
     r"|special|prefix|middle|suffix|image|video|audio|lang|placeholder|initializer|sentinel|first|last|next|per|max|min"
     r"|num|n)_token" + _SUFFIX
 )
+# These usually name a word of a prompt, but a service could use them too, so only a short value is kept.
+_WORD_NAME: Final = re.compile(
+    r"(?:^|_)(?:pool|pooling|pooler|readout|summary|instance|unique|rare|trigger|concept|modifier|subject|style|true|false"
+    r"|yes|no|pos|neg|positive|negative|label|answer|question|query|doc|document|passage|prompt|think|thinking|reasoning"
+    r"|pause|step|begin|[bes]o[acmpv]|img|vision|patch|speaker|silence|language|src|tgt|entity|word|space|newline"
+    r"|empty|null|ignore|fill|filler)_token" + _SUFFIX
+)
+WORD_CHARACTERS_MAX: Final = 16
+_COUNT_NAME: Final = re.compile(
+    r"(?:^|_)(?:n|nb|num|number_of|max|min|total)_(?:[a-z]+_)?(?:secrets|passwords|credentials|keys|tokens)$"
+)
+_WEIGHT_NAME: Final = re.compile(
+    r"(?:^|_)(?:lambda|lam|alpha|beta|gamma|sigma|w|weight|coeff?|scale|loss|lr|p|prob|n|num|dim|len)_secrets?$"
+)
+_WEIGHT: Final = re.compile(r"-?\d{0,3}(?:\.\d*)?(?:[eE][+-]?\d+)?")
 _SPECIAL_TOKEN: Final = re.compile(r"<[^<>]{0,30}>|\[[A-Za-z_]{1,20}\]|\s*")
 _SECRET_SECTION: Final = re.compile(r"(?:^|[._])(?:secrets|credentials|passwords|api_?keys)\.", re.IGNORECASE)
 
@@ -42,11 +57,14 @@ def is_secret(name: str, value: object) -> bool:
         return False
     words = _WORD_BOUNDARY.sub("_", name).strip("_").lower()
     if _SECRET_NAME.search(words):
-        return True
+        is_count = _COUNT_NAME.search(words) and str(value).isdecimal()
+        return not (is_count or (_WEIGHT_NAME.search(words) and _WEIGHT.fullmatch(str(value))))
     if not isinstance(value, str):
         return False  # a numeric token is an index into a vocabulary
     if _SECRET_SECTION.search(name):
         return True
+    if len(value) <= WORD_CHARACTERS_MAX and _WORD_NAME.search(words):
+        return False
     return bool(_TOKEN_NAME.search(words) and not _VOCABULARY_NAME.search(words)) and not _SPECIAL_TOKEN.fullmatch(
         value
     )
@@ -82,7 +100,8 @@ def _redact_text(text: str) -> str:
     parts, copied = [], 0
     for assignment in _ASSIGNED_NAME.finditer(text):
         name = assignment[1] or assignment[2]
-        if assignment.start() >= copied and is_secret(name, REDACTED):
+        # The first test asks whether any value could be a secret under this name.
+        if assignment.start() >= copied and is_secret(name, REDACTED * WORD_CHARACTERS_MAX):
             value = _ASSIGNED_VALUE.match(text, assignment.end())
             assert value is not None
             start, end = value.span(2 if value[1] else 0)

@@ -90,3 +90,17 @@ def test_masking_can_be_switched_off_for_a_run_or_a_call(lab):
         plain.log_params({"b_token": "b"})
     lab.log_params(plain, {"c_token": "c"}, mask_secrets=False)
     assert list(lab.params(plain).values()) == ["a", "b", "c"]
+
+
+def test_hyperparameters_that_are_named_like_secrets_are_kept(caplog):
+    params = {"pooling_token": "cls", "instance_token": "sks", "model.trueToken": "yes", "query_token": "[unused0]"}
+    params |= {"n_secrets": 3, "num_passwords": 14344391, "loss.lambda_secret": 0.5, "weight_secret": 1e-5}
+    params |= {"argv": ["--n-secrets", "3", "--pooling_token=cls"], "text": "lambda_secret=0.5 no_token='no'"}
+    assert validate_params(params) == params
+    assert not caplog.messages
+
+
+def test_the_exceptions_cover_no_secret():
+    params = {"password": 1234, "secret": 0.5, "db_secret": 1234, "admin_password": 1, "vendor_token": "cls"}
+    params |= {"n_secrets": "hunter2", "beta_secret": 83749201, "instance_token": "hunter2" * 4, "casino_token": "a"}
+    assert set(validate_params(params).values()) == {"REDACTED"}
