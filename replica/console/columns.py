@@ -61,6 +61,12 @@ UNLISTED_FIELDS: Final = (f"metrics.{SYSTEM_METRICS}", f"tags.{SYSTEM_TAGS}")
 """Prefixes of columns that are offered, but hidden by default."""
 
 
+class SpelledNumber(float):
+    """A parameter that is computed with as a number, and displayed as it was logged."""
+
+    text: str
+
+
 class Column(msgspec.Struct, frozen=True, kw_only=True):
     """A table column: one field, named as in the filter language of `find`."""
 
@@ -125,7 +131,7 @@ def available_columns(
                 values.setdefault(name, []).append(value)
         for name, some in values.items():
             if not is_internal(field := f"{namespace}.{name}"):
-                numeric = all(type(each) in {int, float} for each in some) if some else declared[name]
+                numeric = all(type(each) in {int, float, SpelledNumber} for each in some) if some else declared[name]
                 varies = any(each != some[0] for each in some)
                 columns.append(Column(field=field, name=name, numeric=numeric, used=len(some), varies=varies))
     provenance = Counter(f"properties.{name}" for each in items if each.type == RUN_TYPE for name in each.properties)

@@ -4,12 +4,17 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
 
+import msgspec
+
+from replica.console.columns import SpelledNumber
 from replica.metadata import AsyncMetadata, Context
 from replica.metadata.errors import StaleRevision
 from replica.metadata.metrics.summaries import summarize
 from replica.metadata.model import EXPERIMENT, AnyObject, MetricSummary
 from replica.metadata.objects.params import read_params
+from replica.metadata.objects.spellings import TextColumns, logged_text
 from replica.metadata.query.plan import RelatedData
 from replica.metadata.query.syntax import Field
 from replica.metadata.storage.keys import EDGE_CODES, trailing_id
@@ -56,12 +61,34 @@ async def read_related(
 
     metrics, tags, params = await asyncio.gather(
         read_summaries(metadata, ids_for("metrics"), revision, names("metrics")),
-        metadata.tags_at(ids_for("tags"), revision),
+        metadata.tags_at(ids_for("tags") or ids_for("params"), revision),
         read_params(metadata.backend.db, ids_for("params"), revision, names("params") or None),
     )
     return {
         each: RelatedData((), metrics.get(each, {}), tags.get(each, {}), params=params.get(each, {})) for each in ids
     }
+
+
+def for_display(items: Sequence[AnyObject], related: Mapping[int, RelatedData]) -> dict[int, RelatedData]:
+    """Return the related data of a page's objects, with labels as text and other numbers in their logged spelling."""
+    columns = TextColumns()
+    for item in items:
+        columns.add(related[item.id].params, related[item.id].tags)
+    shown = {}
+    for item in items:
+        own = related[item.id]
+        params = columns.convert(item, own.params, own.tags)
+        spelled = {name: _with_spelling(name, value, own.tags) for name, value in params.items()}
+        shown[item.id] = msgspec.structs.replace(own, params=spelled)
+    return shown
+
+
+def _with_spelling(name: str, value: Any, tags: Mapping[str, str]) -> Any:
+    if not isinstance(value, float) or (text := logged_text(name, value, tags)) == str(value):
+        return value
+    number = SpelledNumber(value)
+    number.text = text
+    return number
 
 
 async def read_experiments(metadata: AsyncMetadata, items: Sequence[AnyObject], revision: int) -> dict[int, Context]:

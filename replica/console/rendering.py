@@ -16,7 +16,7 @@ from markupsafe import Markup, escape
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, RedirectResponse
 
-from replica.console.columns import Column, duration_ms
+from replica.console.columns import Column, SpelledNumber, duration_ms
 from replica.console.visitors import Visitor, Visitors
 from replica.metadata.model import SERIAL_BITS, AnyObject, Kind, is_deleted
 from replica.output import json_text, printable, printable_lines
@@ -44,7 +44,7 @@ def format_value(value: Any) -> str:
     if isinstance(value, bool):
         return "yes" if value else "no"
     if isinstance(value, int | float):
-        return format_number(value)
+        return value.text if isinstance(value, SpelledNumber) else format_number(value)
     return printable(value if isinstance(value, str) else json_text(value))
 
 

@@ -120,6 +120,9 @@ def find(
 @store_options
 def show(*, ref: str, at: int | None, as_json: bool, **connection: Any) -> None:
     """Print an object with its properties, parameters, edges, contexts, aliases and metrics."""
+    from replica.metadata.model import SPELLING_TAG_PREFIX
+    from replica.metadata.objects.spellings import format_param
+
     with open_metadata(as_json=as_json, **connection) as metadata:
         revision = at or metadata.revision()
         found = metadata.lookup(ref, at=revision)
@@ -136,7 +139,9 @@ def show(*, ref: str, at: int | None, as_json: bool, **connection: Any) -> None:
     for name, value in _facts(found):
         click.echo(printable(f"{name:<14}{value}"))
     for name, param in params.items():
-        click.echo(printable(f"{'parameter':<14}{name} = {json.dumps(param)}"))
+        spelling = tags.pop(SPELLING_TAG_PREFIX + name, None)
+        text = spelling if spelling == format_param(param, spelling) else json.dumps(param)
+        click.echo(printable(f"{'parameter':<14}{name} = {text}"))
     for name, text in tags.items():
         click.echo(printable(f"{'tag':<14}{name} = {text}"))
     for each in aliases:

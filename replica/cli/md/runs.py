@@ -39,9 +39,10 @@ PLOT_HEIGHT: Final = 16
 @click.argument("filter", default="")
 @click.option(
     "--order-by", multiple=True, default=["-created"], show_default=True, metavar="FIELD",
-    help="As for find: metrics.acc.best, for example.",
+    help="As for find: metrics.loss.min or -metrics.acc.max, for example.",
 )  # fmt: skip
 @click.option("-m", "--metric", "metrics", multiple=True, metavar="NAME", help="Show this metric; may be repeated.")
+@click.option("-p", "--param", "shown", multiple=True, metavar="NAME", help="Show this parameter; may be repeated.")
 @limit_option
 @at_option
 @store_options
@@ -51,12 +52,16 @@ def runs(
     filter: str,  # noqa: A002
     order_by: tuple[str, ...],
     metrics: tuple[str, ...],
+    shown: tuple[str, ...],
     limit: int,
     at: int | None,
     as_json: bool,
     **connection: Any,
 ) -> None:
     """Print the runs of a TYPE (- for all) that match FILTER, with their last metric values and tags."""
+    from replica.metadata.model import SPELLING_TAG_PREFIX
+    from replica.metadata.objects.spellings import TextColumns, logged_text
+
     with open_metadata(as_json=as_json, **connection) as metadata:
         order = order_by if len(order_by) > 1 else order_by[0]
         found = metadata.find(
@@ -64,9 +69,15 @@ def runs(
         )
         summaries = metadata.summaries(found.items, names=metrics or None, at=at)
         tags = {each.id: metadata.tags(each, at=found.revision) for each in found}
+        params = {each.id: metadata.params(each, at=found.revision) if shown or as_json else {} for each in found}
     if as_json:
+        labels = TextColumns()
+        for each in found:
+            labels.add(params[each.id], tags[each.id])
         rows = [
-            to_builtins(each) | {"metrics": to_builtins(summaries[each.id]), "tags": tags[each.id]}
+            to_builtins(each)
+            | {"metrics": to_builtins(summaries[each.id]), "tags": tags[each.id]}
+            | {"params": labels.convert(each, params[each.id], tags[each.id])}
             for each in found.items
         ]
         click.echo(json_text({"items": rows, "next": found.next}))
@@ -76,7 +87,7 @@ def runs(
     ]
     columns = list(metrics) or common
     print_table(
-        ("ID", "TYPE", "NAME", "STATE", "CREATED", *columns, "TAGS"),
+        ("ID", "TYPE", "NAME", "STATE", "CREATED", *columns, *shown, "TAGS"),
         [
             (
                 str(each.id),
@@ -85,7 +96,13 @@ def runs(
                 getattr(each, "state", "-"),
                 time_text(each.create_time_ms),
                 *(f"{summaries[each.id][name].last:.6g}" if name in summaries[each.id] else "-" for name in columns),
-                " ".join(f"{name}={short(text)}" for name, text in tags[each.id].items()) or "-",
+                *(short(logged_text(name, params[each.id].get(name, "-"), tags[each.id])) for name in shown),
+                " ".join(
+                    f"{name}={short(text)}"
+                    for name, text in tags[each.id].items()
+                    if not name.startswith(SPELLING_TAG_PREFIX)
+                )
+                or "-",
             )
             for each in found
         ],

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any
 
 import msgspec
@@ -13,11 +14,10 @@ from replica.console.groups import is_finite_number
 from replica.console.pages.curve_data import COMPARED_MAX
 from replica.console.pages.metric_search import search_metrics
 from replica.console.pages.query_params import id_list_param
-from replica.console.related import read_summaries
+from replica.console.related import for_display, read_related
 from replica.console.rendering import name_of, render_page
 from replica.metadata import AsyncMetadata, NotFound
 from replica.metadata.model import AnyObject
-from replica.metadata.objects.params import read_params
 
 
 class Row(msgspec.Struct, frozen=True, kw_only=True):
@@ -42,11 +42,12 @@ async def compare(request: Request) -> Response:
     if missing:
         raise NotFound(f"there is no object {', '.join(map(str, missing))}")
     runs = [each for each in found if each is not None]
-    summaries = await read_summaries(metadata, chosen, revision)
-    metrics = search_metrics(request, (name for some in summaries.values() for name in some))
-    rows = rows_of(runs, await read_params(metadata.backend.db, chosen, revision))
+    related = for_display(runs, await read_related(metadata, runs, revision))
+    summaries = [related[each.id].metrics for each in runs]
+    metrics = search_metrics(request, (name for some in summaries for name in some))
+    rows = rows_of(runs, {identity: each.params for identity, each in related.items()})
     results = [
-        Row(name=name, values=[some[name].last if name in some else None for some in summaries.values()])
+        Row(name=name, values=[some[name].last if name in some else None for some in summaries])
         for name in metrics.names
     ]
     return render_page(
@@ -62,7 +63,7 @@ async def compare(request: Request) -> Response:
     )
 
 
-def rows_of(runs: list[AnyObject], params: dict[int, dict[str, Any]]) -> list[Row]:
+def rows_of(runs: list[AnyObject], params: Mapping[int, Mapping[str, Any]]) -> list[Row]:
     """Return a row for every parameter and property of any run, those that differ first."""
     names = dict.fromkeys(name for some in params.values() for name in some)
     rows = [Row(name=name, values=[params[each.id].get(name) for each in runs]) for name in names]
@@ -76,11 +77,12 @@ def rows_of(runs: list[AnyObject], params: dict[int, dict[str, Any]]) -> list[Ro
 
 def axes_of(runs: list[AnyObject], rows: list[Row]) -> dict[str, Any]:
     """Return the data of the scatter and parallel-coordinates plots: run names and numeric columns."""
+    # The unary plus makes a plain float of a `SpelledNumber`.
     numeric = [row for row in rows if any(is_finite_number(value) for value in row.values)]
     return {
         "runs": [name_of(each) for each in runs],
         "columns": [
-            {"name": row.name, "values": [value if is_finite_number(value) else None for value in row.values]}
+            {"name": row.name, "values": [+value if is_finite_number(value) else None for value in row.values]}
             for row in numeric
         ],
     }

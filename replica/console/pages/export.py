@@ -8,6 +8,7 @@ import math
 from collections.abc import AsyncIterator, Iterable, Sequence
 from typing import Any, Final
 
+import msgspec
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
@@ -22,6 +23,7 @@ from replica.console.streaming import ClosingResponse
 from replica.metadata import AsyncMetadata, Execution
 from replica.metadata.identifiers import mlflow_run_id
 from replica.metadata.model import AnyObject, Kind
+from replica.metadata.objects.spellings import TextColumns
 from replica.metadata.query.finder import LIMIT_MAX
 from replica.metadata.query.plan import parse_order
 from replica.output import json_text
@@ -46,12 +48,16 @@ async def export(request: Request) -> Response:
     name = request.url.path.strip("/").removesuffix(".csv")
     kind: Kind = next(kind for kind, plural in PLURALS.items() if plural == name)
     query = TableQuery.parse(request, kind)
-    for each in query.columns:
-        parse_order(each)
+    params = [field for field, _ in map(parse_order, query.columns) if field.entity == "params"]
     revision = await query.revision(metadata)
-    columns = [Column.of(each) for each in query.columns] or await _all_columns(metadata, query, revision)
+    labels = TextColumns()
+    columns = [Column.of(each) for each in query.columns] or await _all_columns(metadata, query, revision, labels)
+    if params:  # whether a column is text depends on all its rows
+        async for items in _batches(metadata, query, revision):
+            for each in (await read_related(metadata, items, revision, params)).values():
+                labels.add(each.params, each.tags)
     return ClosingResponse(
-        _lines(metadata, query, columns, revision),
+        _lines(metadata, query, columns, revision, labels),
         media_type="text/csv",
         headers={"content-disposition": f'{DOWNLOAD}; filename="{name}.csv"', "x-accel-buffering": "no"},
     )
@@ -67,13 +73,15 @@ async def _batches(metadata: AsyncMetadata, query: TableQuery, revision: int) ->
             return
 
 
-async def _all_columns(metadata: AsyncMetadata, query: TableQuery, revision: int) -> list[Column]:
+async def _all_columns(metadata: AsyncMetadata, query: TableQuery, revision: int, labels: TextColumns) -> list[Column]:
     """Read all matches once, because the header must name the columns of every row."""
     types = await metadata.types_at(revision, query.kind)
     columns: dict[str, Column] = {}
     async for items in _batches(metadata, query, revision):
         present = {each.type for each in items}
         related = await read_related(metadata, items, revision)
+        for own in related.values():
+            labels.add(own.params, own.tags)
         found = available_columns([each for each in types if each.name in present], items, related)
         columns.update((each.field, each) for each in found)
         if len(columns) > COLUMNS_MAX:
@@ -84,7 +92,7 @@ async def _all_columns(metadata: AsyncMetadata, query: TableQuery, revision: int
 
 
 async def _lines(
-    metadata: AsyncMetadata, query: TableQuery, columns: Sequence[Column], revision: int
+    metadata: AsyncMetadata, query: TableQuery, columns: Sequence[Column], revision: int, labels: TextColumns
 ) -> AsyncIterator[str]:
     fields = [parse_order(each.field)[0] for each in columns]
     # The byte-order mark makes Excel read UTF-8.
@@ -92,6 +100,9 @@ async def _lines(
     try:
         async for items in _batches(metadata, query, revision):
             related = await read_related(metadata, items, revision, fields if query.columns else None)
+            for item in items:
+                own = related[item.id]
+                related[item.id] = msgspec.structs.replace(own, params=labels.convert(item, own.params, own.tags))
             experiments = await read_experiments(metadata, items, revision) if query.kind == "execution" else {}
             yield format_rows(
                 [*_attributes(item, experiments.get(item.id)), *values]

@@ -13,11 +13,12 @@ from starlette.responses import Response
 from replica.console.columns import SYSTEM_TAGS, is_internal, note_tag
 from replica.console.pages.metric_search import has_curve, search_metrics
 from replica.console.pages.query_params import integer_param
-from replica.console.related import read_experiments, read_summaries
+from replica.console.related import for_display, read_experiments, read_summaries
 from replica.console.rendering import build_url, object_url, redirect, render_page
 from replica.metadata import AsyncMetadata, Edge, Execution
 from replica.metadata.identifiers import mlflow_run_id
 from replica.metadata.model import FILE_TYPE, AnyObject
+from replica.metadata.query.plan import RelatedData
 from replica.metadata.storage.keys import type_number
 
 NEIGHBOURS_MAX: Final = 200
@@ -67,6 +68,7 @@ async def show(request: Request) -> Response:
     )
     edges, files = await _without_files(metadata, found, edges, revision)
     metrics = search_metrics(request, summaries[identity])
+    shown = for_display([found], {identity: RelatedData(tags=tags, params=params)})[identity]
     note = tags.pop(note_tag(tags), "")
     tags = {name: text for name, text in tags.items() if not is_internal(f"tags.{name}")}
     return render_page(
@@ -85,7 +87,7 @@ async def show(request: Request) -> Response:
         note=note,
         tags={name: text for name, text in tags.items() if not name.startswith(SYSTEM_TAGS)},
         system_tags={name: text for name, text in tags.items() if name.startswith(SYSTEM_TAGS)},
-        params=params,
+        params=shown.params,
         properties={
             name: value
             for name, value in (found.custom | found.properties).items()

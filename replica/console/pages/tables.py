@@ -15,7 +15,7 @@ from replica.console.groups import RunGroup, group_runs, mean_and_deviation
 from replica.console.nesting import NestedRow, nest_runs
 from replica.console.pages.metric_search import has_curve
 from replica.console.pages.table_query import NEWEST, TableQuery
-from replica.console.related import read_experiments, read_related
+from replica.console.related import for_display, read_experiments, read_related
 from replica.console.rendering import render_page
 from replica.metadata import AsyncMetadata, FilterError, Page, UnknownProperty, UnknownType
 from replica.metadata.model import ACTIVE_FILTER, EXPERIMENT, AnyObject, Kind
@@ -70,7 +70,7 @@ async def _table(request: Request, kind: Kind, title: str) -> Response:
 
     answer, (revision, types, choices) = await asyncio.gather(_run_query(metadata, query, token), menus())
     found = Page(items=(), revision=revision) if answer.found is None else answer.found
-    related, revision = answer.related, found.revision
+    related, revision = for_display(found.items, answer.related), found.revision
     available = available_columns([each for each in types if query.type in {"", each.name}], found.items, related)
     known = {each.field: each for each in available}
     shown = [known.get(each) or Column.of(each) for each in query.columns] or default_columns(available)
@@ -80,7 +80,7 @@ async def _table(request: Request, kind: Kind, title: str) -> Response:
     if query.group and not answer.problem:
         found, groups = await find_groups(metadata, query, revision)
     if groups or any(len(each.params) == PREVIEW_PARAMS for each in related.values()):
-        related = await read_related(metadata, found.items, revision, fields)
+        related = for_display(found.items, await read_related(metadata, found.items, revision, fields))
     values = dict(zip((each.id for each in found), cells(found.items, shown, related), strict=True))
     curves = [
         name
@@ -147,7 +147,7 @@ async def find_groups(metadata: AsyncMetadata, query: TableQuery, revision: int)
     """Return the first `GROUPED_MAX` matches, and their groups. Raises as `find` does."""
     field, _ = parse_order(query.group)
     found = await query.find(metadata, GROUPED_MAX, at=revision)
-    related = await read_related(metadata, found.items, revision, [field])
+    related = for_display(found.items, await read_related(metadata, found.items, revision, [field]))
     values = [value for (value,) in cells(found.items, [Column.of(query.group)], related)]
     return found, group_runs(found.items, values)
 

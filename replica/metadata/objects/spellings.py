@@ -4,11 +4,18 @@ from __future__ import annotations
 
 import math
 import re
+from collections import defaultdict
+from collections.abc import Mapping
+from decimal import Decimal
 from typing import Any, Final
+
+from replica.metadata.model import SPELLING_TAG_PREFIX, AnyObject
 
 # Leading zeros mark an identifier, such as a postal code, and not a number.
 _NUMBER: Final = re.compile(r"[+-]?(?:(?:0|[1-9][0-9]*)(\.[0-9]*)?|(\.[0-9]+))([eE][+-]?[0-9]{1,3})?")
 NUMBER_CHARACTERS_MAX: Final = 64
+
+_MLFLOW_RUN_ID: Final = re.compile(r"[0-9a-f]{32}")
 
 
 def parse_param(text: str) -> bool | int | float | str:
@@ -31,3 +38,52 @@ def spelling_of(text: str) -> str | None:
 def format_param(value: Any, spelling: str | None = None) -> str:
     """Return the text of a native parameter. A spelling is ignored once the native API has changed the value."""
     return spelling if spelling is not None and str(parse_param(spelling)) == str(value) else str(value)
+
+
+def logged_text(name: str, value: Any, tags: Mapping[str, str]) -> Any:
+    """Return a number or boolean as it was logged, given the run's tags, and any other value as it is."""
+    return format_param(value, tags.get(SPELLING_TAG_PREFIX + name)) if isinstance(value, int | float) else value
+
+
+class TextColumns:
+    """Decides which parameters of a table are labels, and so keep their text. Add all rows before converting any.
+
+    A column holds labels if some of its values are text, or if different labels have become the same number.
+    """
+
+    def __init__(self) -> None:
+        self._with_text: set[str] = set()
+        self._spelled: dict[tuple[str, float], set[str]] = defaultdict(set)
+        self._plain: dict[str, set[float]] = defaultdict(set)
+        self._merged: set[str] | None = None
+
+    def add(self, params: Mapping[str, Any], tags: Mapping[str, str]) -> None:
+        """Add a run's parameters."""
+        for name, value in params.items():
+            if isinstance(value, str):
+                self._with_text.add(name)
+            elif isinstance(value, float) and SPELLING_TAG_PREFIX + name in tags:
+                self._spelled[name, value].add(logged_text(name, value, tags))
+            elif isinstance(value, float):
+                self._plain[name].add(value)
+
+    def convert(self, run: AnyObject, params: Mapping[str, Any], tags: Mapping[str, str]) -> dict[str, Any]:
+        """Return a run's parameters as the table shows them. A number that was logged as one stays so beside text."""
+        if self._merged is None:
+            self._merged = {
+                name
+                for (name, value), texts in self._spelled.items()
+                if _are_different_labels(texts | {str(value)} if value in self._plain[name] else texts)
+            }
+        # `start_run` gives a run with a key such an id too, but it also records the command.
+        sent_text = _MLFLOW_RUN_ID.fullmatch(run.external_id or "") and "command" not in run.properties
+        labels = self._merged | {
+            name for name in self._with_text.intersection(params) if sent_text or SPELLING_TAG_PREFIX + name in tags
+        }
+        return {**params, **{name: logged_text(name, params[name], tags) for name in labels.intersection(params)}}
+
+
+def _are_different_labels(texts: set[str]) -> bool:
+    """Return True if spellings of one float differ in more than notation: in lost digits, or as 3.1 and 3.10."""
+    fractions = {text.partition(".")[2] for text in texts if "e" not in text.lower()} - {""}
+    return len(texts) > 1 and (len(fractions) > 1 or len(set(map(Decimal, texts))) > 1)

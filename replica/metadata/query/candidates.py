@@ -180,8 +180,9 @@ class CandidateScanner:
             most_match = plan.residual is None or plan.possible is not None
             every = bool(metrics) and plan.every_metric and most_match
             summaries = await self._summaries.summaries_at(ids, None if every else metrics, revision) if metrics else {}
-            tags = await self._tags.tags_at(ids, revision) if tagged else {}
             params = await read_params(self._db, ids, revision, named) if named else {}
+            owners = ids if tagged else plan.needing_spellings(params)
+            tags = await self._tags.tags_at(owners, revision) if owners else {}
             for each in ids:
                 plan.related[each] = RelatedData(
                     contexts.get(each, ()), summaries.get(each, {}), tags.get(each, {}), every, params.get(each, {})

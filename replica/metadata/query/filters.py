@@ -222,6 +222,12 @@ class _Parser:
         return False
 
 
+def quote(name: str) -> str:
+    """Return a name as a filter must spell it: in double quotes, unless it is a plain word."""
+    plain = re.fullmatch(r"[^\W\d]\w*", name) and name.upper() not in _KEYWORDS
+    return name if plain else '"' + name.replace('"', '""') + '"'
+
+
 def unquote(name: str) -> str:
     """Strip the double quotes or backticks around a name."""
     quote = name[:1]

@@ -12,11 +12,12 @@ import msgspec
 
 from replica.metadata.arguments import as_text, as_tuple
 from replica.metadata.errors import FilterError, InvalidValue
-from replica.metadata.model import AnyObject, Context, MetricSummary, TypeDef
+from replica.metadata.model import RESERVED, AnyObject, Context, MetricSummary, TypeDef
+from replica.metadata.objects.spellings import logged_text
 from replica.metadata.properties import INDEXABLE_ATTRIBUTES, is_nan
-from replica.metadata.query.filters import ATTRIBUTES, NAMESPACES, STATISTICS, TIMES, unquote
+from replica.metadata.query.filters import ATTRIBUTES, NAMESPACES, STATISTICS, TIMES, quote, unquote
 from replica.metadata.query.like import literal_prefix
-from replica.metadata.query.syntax import NUMERIC, Condition, Field, Node, Order, conditions_in, map_conditions
+from replica.metadata.query.syntax import NUMERIC, Condition, Field, Node, Order, conditions_in, join, map_conditions
 from replica.metadata.storage.index_keys import Index
 from replica.metadata.storage.keys import type_number
 
@@ -97,6 +98,12 @@ class QueryPlan(msgspec.Struct):
         fields = [*(each.field for each in conditions_in(self.residual)), *(field for field, _ in self.orders)]
         return list(dict.fromkeys(field.key for field in fields if field.entity == namespace))
 
+    def needing_spellings(self, params: Mapping[int, Mapping[str, Any]]) -> list[int]:
+        """Return the runs whose tags the filter needs, because it compares one of their numbers with text."""
+        fields = {each.field for each in conditions_in(self.residual)}
+        names = {field.key for field in fields if field.entity == "params" and field.part}
+        return [run for run, own in params.items() if any(type(own.get(name)) in {int, float} for name in names)]
+
     def value(self, obj: AnyObject, field: Field) -> Any:
         """Return the value of an object's field."""
         return field_getter(obj, self.related.get(obj.id, NO_RELATED_DATA))(field)
@@ -168,7 +175,8 @@ def field_getter(obj: AnyObject, related: RelatedData) -> Callable[[Field], Any]
             case "custom":
                 return get_nested(obj.custom, field.key)
             case "params":
-                return related.params.get(field.key)
+                param = related.params.get(field.key)
+                return logged_text(field.key, param, related.tags) if field.part else param
             case "tags":
                 return related.tags.get(field.key)
             case "metrics":
@@ -201,12 +209,14 @@ def get_nested(values: Mapping[str, Any], name: str) -> Any:
 
 
 def normalize_filter(node: Node | None, source: str, types: Sequence[TypeDef]) -> Node | None:
-    """Replace ``best`` with ``min`` or ``max``, and dates with milliseconds."""
+    """Replace ``best`` with ``min`` or ``max``, dates with milliseconds, and parameters with their text if needed."""
 
     def change(each: Condition) -> Node:
         field = each.field
         if field.entity == "metrics":
             return each._replace(field=resolve_best(field, types, source))
+        if field.entity == "params":
+            return _by_logged_text(each)
         if field.entity or field.key not in TIMES:
             return each
         stored = each._replace(field=field._replace(key=TIMES[field.key]))
@@ -215,19 +225,37 @@ def normalize_filter(node: Node | None, source: str, types: Sequence[TypeDef]) -
     return None if node is None else map_conditions(node, change)
 
 
-def resolve_best(field: Field, types: Sequence[TypeDef], source: str) -> Field:
-    """Replace ``best`` by the metric's declared direction. Raises `FilterError` if there is no single one."""
+def _by_logged_text(condition: Condition) -> Node:
+    """Direct the text constants of a condition at the parameter's text. Numbers are never ordered as text."""
+    texts = tuple(each for each in condition.constants if isinstance(each, str))
+    others = tuple(each for each in condition.constants if not isinstance(each, str))
+    if not texts or condition.operator in {"<", "<=", ">", ">="}:
+        return condition
+    by_text = condition._replace(field=condition.field._replace(part="text"))
+    if not others:
+        return by_text
+    operator = "OR" if condition.operator == "IN" else "AND"
+    return join(operator, [by_text._replace(value=texts), condition._replace(value=others)])
+
+
+def resolve_best(field: Field, types: Sequence[TypeDef], source: str, signs: tuple[str, str] = ("", "")) -> Field:
+    """Replace ``best`` by the metric's declared direction. Raises `FilterError` if there is no single one.
+
+    ``signs`` precede the fields that the error advises, for the minimum and for the maximum.
+    """
     if not field.part.startswith("best"):
         return field
     known = {typedef.metrics[field.key] for typedef in types if field.key in typedef.metrics}
-    if len(known) != 1:
-        raise FilterError(
-            f"the best direction of {field.key!r} is not declared: use metrics.NAME.min or .max, "
-            "or declare it with define_type(…, metrics={NAME: 'max'})",
-            source,
-            field.position,
-        )
-    return field._replace(part=known.pop() + field.part.removeprefix("best"))
+    suffix = field.part.removeprefix("best")
+    if len(known) == 1:
+        return field._replace(part=known.pop() + suffix)
+    metric = f"metrics.{quote(field.key)}"
+    advice = f"use {signs[0]}{metric}.min{suffix} if lower is better, or {signs[1]}{metric}.max{suffix} if higher is"
+    if len(types) == 1 and not (typedef := types[0]).name.startswith(RESERVED):
+        call = f"define_type({typedef.name!r}, kind={typedef.kind!r}, metrics={{{field.key!r}: 'min'}})"
+        advice += f"; or declare 'min' or 'max', as in {call}"
+    problem = "differs between the types" if known else "is not declared"
+    raise FilterError(f"the best direction of {field.key!r} {problem} ({advice})", source, field.position)
 
 
 def _milliseconds(value: Any, source: str, position: int) -> int:
@@ -251,7 +279,7 @@ def parse_orders(order_by: str | Sequence[str], types: Sequence[TypeDef]) -> tup
         field, descending = parse_order(each)
         if field.part == "best":
             # The best value comes first, in either direction.
-            best = resolve_best(field, types, each)
+            best = resolve_best(field, types, each, signs=("-", "") if descending else ("", "-"))
             field, descending = best, (best.part == "max") != descending
         found.append(Order(resolve_best(field, types, each), descending))
     return tuple(found)

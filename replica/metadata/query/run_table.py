@@ -16,6 +16,7 @@ from replica.metadata.errors import NotFound
 from replica.metadata.metrics.summaries import combine_writers
 from replica.metadata.model import DELETED_PROPERTY, EXPERIMENT, Execution, TypeDef
 from replica.metadata.objects.params import decode_param
+from replica.metadata.objects.spellings import TextColumns
 from replica.metadata.objects.tags import decode_tags
 from replica.metadata.query.candidates import CandidateScanner
 from replica.metadata.query.evaluator import compile_filter
@@ -57,7 +58,8 @@ class RunTableReader:
         """Return all matching runs as a DataFrame, indexed by id, newest first, as of one revision.
 
         The columns are the runs' attributes, ``params.NAME``, ``metrics.NAME`` (the last value), ``tags.NAME``,
-        ``properties.NAME`` and ``custom.NAME``.
+        ``properties.NAME`` and ``custom.NAME``. A parameter that was logged as text is a number if it spells one,
+        unless its column has other text, or labels such as ``3.1`` and ``3.10`` would merge.
 
         Args:
             experiment: one or more names; by default all runs, also those without an experiment.
@@ -86,7 +88,7 @@ class RunTableReader:
                 RunRow(run, experiments.get(run.id)) for run in runs if deleted or DELETED_PROPERTY not in run.custom
             ]
             rows += await self._matching(plan, batch)
-        return await asyncio.to_thread(to_run_frame, rows, revision)
+        return await asyncio.to_thread(_to_frame, rows, revision)
 
     async def _members(self, names: Sequence[str] | None, plan: QueryPlan) -> dict[int, str | None]:
         """Return the name of each run's first experiment among the named ones, by run id."""
@@ -130,6 +132,8 @@ class RunTableReader:
         """Return the rows that match, filled in."""
         tested = [namespace for namespace in _NAMESPACES if plan.names(namespace)]
         await self._fill(rows, tested, plan.revision)
+        if "tags" not in tested and (spelled := set(plan.needing_spellings({row.run.id: row.params for row in rows}))):
+            await self._fill([row for row in rows if row.run.id in spelled], ["tags"], plan.revision)
         if plan.node is not None:
             ids = [row.run.id for row in rows] if plan.needs_contexts else []
             contexts, test = await self._candidates.read_contexts(ids, plan.revision), compile_filter(plan.node)
@@ -166,3 +170,12 @@ class RunTableReader:
             row.metrics = combine_writers(items)
         for identity, metrics in (await summaries.summaries_at(list(unmerged), None, revision)).items():
             rows[identity].metrics = metrics
+
+
+def _to_frame(rows: Sequence[RunRow], revision: int) -> pd.DataFrame:
+    columns = TextColumns()
+    for row in rows:
+        columns.add(row.params, row.tags)
+    for row in rows:
+        row.params = columns.convert(row.run, row.params, row.tags)
+    return to_run_frame(rows, revision)

@@ -19,7 +19,7 @@ class Field(NamedTuple):
     entity: str
     key: str
     part: str = ""
-    """The statistic, for a metric."""
+    """The statistic, for a metric; ``text`` for a parameter as it was logged."""
     position: int = 0
 
     @property

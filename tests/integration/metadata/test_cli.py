@@ -78,6 +78,21 @@ def test_an_object_is_shown_by_any_of_its_names(run: Run) -> None:
     assert "metric        loss" in run("show", "Train:t1")
 
 
+def test_parameters_are_printed_as_they_were_logged(run: Run, endpoint: str) -> None:
+    with connect(endpoint) as store:
+        md = Metadata(store, prefix="labels/")
+        md.define_type("Job", kind="execution")
+        for name, tags in (("a", {"synod.param.python": "3.10"}), ("b", {})):
+            job = md.put_execution("Job", name=name)
+            md.log_params(job, {"python": 3.1})
+            md.tag(job, tags)
+    command = ("runs", "--prefix", "labels/", "Job")
+    assert [each["params"] for each in run(*command, "--json")["items"]] == [{"python": "3.1"}, {"python": "3.10"}]
+    heading, line = run(*command, "params.python = '3.10'", "--param", "python").splitlines()
+    assert (heading.split()[-2:], line.split()[-2:]) == (["python", "TAGS"], ["3.10", "-"])
+    assert "parameter     python = 3.10\n" in run("show", "--prefix", "labels/", "Job:a")
+
+
 def test_runs_are_printed_with_their_metrics(run: Run) -> None:
     heading, line = run("runs", "Train", "metrics.loss < 1", "--order-by", "metrics.loss.min").splitlines()
     assert heading.split()[-2:] == ["loss", "TAGS"]

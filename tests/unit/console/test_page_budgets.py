@@ -10,7 +10,7 @@ PAGES = {
     "/runs": (30, "/runs?filter=metrics.loss<2"),
     "/runs/{id:int}": (13, "/runs/{run}"),
     "/runs/{id:int}/files": (13, "/runs/{run}/files"),
-    "/compare": (5, "/compare?runs={run}"),
+    "/compare": (6, "/compare?runs={run}"),
     "/curves.json": (9, "/curves.json?runs={run}&metric=loss"),
     "/means.json": (35, "/means.json?group=params.lr&metric=loss"),
     "/artifacts": (27, ""),

@@ -200,7 +200,9 @@ async def test_an_interrupted_export_says_so_in_its_last_line(console, monkeypat
 
     await sweep(console.md, 1)
     monkeypatch.setattr(export, "read_related", fail)
-    lines = export._lines(console.md, export.TableQuery(kind="execution"), [], await console.md.revision())
+    lines = export._lines(
+        console.md, export.TableQuery(kind="execution"), [], await console.md.revision(), export.TextColumns()
+    )
     await anext(lines)
     assert "This export is incomplete" in await anext(lines)
     with pytest.raises(Unavailable):

@@ -1,5 +1,6 @@
 """The filter language: evaluation, and the positions of syntax errors."""
 
+import random
 from typing import Any
 
 import pytest
@@ -96,3 +97,22 @@ def test_a_filter_that_does_not_parse_says_where(source, position):
 def test_excessive_nesting_is_rejected_without_a_recursion_error():
     with pytest.raises(FilterError, match="nested more than"):
         parse("(" * 5000 + "name = 'x'" + ")" * 4000)
+
+
+def test_any_text_is_evaluated_or_rejected():
+    draw = random.Random(1)
+    fragments = [
+        *("name = 'x'", "uri IS NULL", "context NOT IN ('exp7', 1)", "custom.a LIKE '%\\'", "metrics.m.max >= 1e999"),
+        *(" AND ", " OR ", "NOT ", " IN ", " IS ", "TRUE", "params.", "9" * 1100, *"().,'\"`=<é\x00"),
+    ]
+    outcomes = set()
+    for _ in range(5000):
+        source = "".join(draw.choices(fragments, [6] * 8 + [1] * (len(fragments) - 8), k=draw.randint(1, 5)))
+        try:
+            result = truth(source)
+        except FilterError as error:
+            assert 0 <= error.position <= len(source)  # noqa: PT017 - either outcome is allowed
+        else:
+            outcomes.add(result)
+            assert truth(f"NOT ({source})") is (None if result is None else not result)
+    assert outcomes == {True, False, None}
