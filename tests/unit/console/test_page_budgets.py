@@ -12,7 +12,7 @@ PAGES = {
     "/runs/{id:int}/files": (13, "/runs/{run}/files"),
     "/compare": (6, "/compare?runs={run}"),
     "/curves.json": (9, "/curves.json?runs={run}&metric=loss"),
-    "/means.json": (35, "/means.json?group=params.lr&metric=loss"),
+    "/means.json": (38, "/means.json?group=params.lr&metric=loss"),
     "/artifacts": (27, ""),
     "/artifacts/{id:int}": (14, "/artifacts/{model}"),
     "/artifacts/{id:int}/files": (4, "/artifacts/{model}/files"),
