@@ -1,5 +1,6 @@
 """Run a long random search: ``python -m tests.model --steps 100000``."""
 
+import contextlib
 import logging
 import os
 import secrets
@@ -14,6 +15,7 @@ import click
 from tests.model import clusters
 from tests.model.known_faults import KNOWN_FAULTS
 from tests.model.machine import Search
+from tests.model.planted import PLANTED
 from tests.model.rules import RULES
 
 
@@ -28,7 +30,8 @@ from tests.model.rules import RULES
     "--rule", "only", multiple=True, type=click.Choice([rule.function.__name__ for rule in RULES]), metavar="NAME",
     help="Choose only among the named rules.",
 )  # fmt: skip
-def main(*, only, steps, seed, thorough, replicas, shrink, provoke):
+@click.option("--plant", type=click.Choice(list(PLANTED)), help="Plant this bug first.")
+def main(*, only, plant, steps, seed, thorough, replicas, shrink, provoke):
     seed = secrets.randbelow(10**9) if seed is None else seed
     click.echo(f"seed {seed}")
     logging.disable(logging.WARNING)
@@ -38,6 +41,7 @@ def main(*, only, steps, seed, thorough, replicas, shrink, provoke):
         clusters.replica_processes(Path(directory), seed)
         if replicas
         else clusters.in_process(Path(directory)) as cluster,
+        PLANTED[plant].patch() if plant else contextlib.nullcontext(),
     ):
         search = Search(cluster, avoided=KNOWN_FAULTS.keys() - provoke, thorough=thorough, only=only)
         try:

@@ -7,6 +7,7 @@ A record is one of ``("point", name, step, value)``, ``("param", name, value)``,
 
 import math
 
+from tests.model.promotions import record_moves
 from tests.model.records import COMPLETE, FAILED, RUNNING, File, set_tag
 
 
@@ -35,7 +36,7 @@ def start(model, attempt, run=None, *, leased):
         max((step + 1 for _, step, _ in run.points), default=0) if attempt.step is None else attempt.step
     )
     run.state, run.expired, run.owner, run.leased = RUNNING, False, attempt, leased
-    run.deleted = run.experiment.deleted = False
+    run.revive()
     return True
 
 
@@ -90,9 +91,12 @@ def _apply(model, attempt, record):
             version = model.add_version(name, content, run, order=(attempt.started, time))
             if alias:
                 version.model.aliases[alias] = version
+                record_moves(model)
             if keep:
                 model.prune_versions(run, keep, name)
         case ("end", state) if run.unfinished:
+            if state == COMPLETE and run.deleted and not run.leased:
+                run.revive()  # it was deleted while it looked like a failure
             run.end(state)
 
 
@@ -103,7 +107,9 @@ def _backfill(model, attempt):
     end_step = min((each.step for each in later if each.step is not None), default=math.inf)
     stored_steps = {(name, step) for name, step, _ in run.points}
     taken = {"param": set(run.params), "tag": set(run.tags)}
-    outputs = {file.name for file in run.files} | {each.model.name for each in run.versions if not each.model.deleted}
+    outputs = {file.name for file in run.files if file.order[0] > attempt.started} | {
+        each.model.name for each in run.versions if each.order[0] > attempt.started and not each.model.deleted
+    }
     while attempt.unsent:
         match attempt.unsent[0]:
             case ("point", name, step, _) as record:

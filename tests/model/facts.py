@@ -38,6 +38,10 @@ def facts_of(model):
         facts["model", name] = _model(registered)
         for word, version in registered.aliases.items():
             facts["alias", name, word] = {"id": version.id, "number": version.number}
+        for pointer, history in registered.histories.items():
+            if history.moves:
+                ids = [tuple(version and version.id for version in move) for move in history.moves]
+                facts["history", name, pointer] = {"moves": ids[::-1]}
     for version in model.versions:
         if version.state != PURGED and not version.model.deleted:
             facts["content", version] = {"content": version.content, "ref": version.ref}

@@ -7,8 +7,12 @@ from urllib.parse import unquote
 from synod import ContentError
 from tests.model.drivers import REJECTIONS
 from tests.model.facts import facts_of
+from tests.model.promotions import pointer_arguments, target_of
 from tests.model.readers import READERS, MlflowReader
 from tests.model.records import PURGED
+from tests.model.world import TIMEOUT_S
+
+WATCHED = (("net", "production"), ("net", "Production"))
 
 TABLE_EVERY_STEPS = 12
 """How often MLflow's search runs, so that its cache has entries that later steps outdate."""
@@ -29,6 +33,8 @@ class Checker:
         self._paths = {}
         self._reads = 0
         self._steps = 0
+        self._watches = {}
+        """For each watched alias or stage, its watch and the last target that it has yielded."""
 
     def after_step(self, named):
         """Check the world after a step whose arguments were the ``named`` records."""
@@ -38,6 +44,7 @@ class Checker:
         changed = [subject for subject in before | self._facts if before.get(subject) != self._facts.get(subject)]
         for subject in changed or [subject for subject in self._facts if subject[1] in named and subject[0] != "file"]:
             self._check(subject)
+        self._check_watches()
         self._steps += 1
         if self._steps % TABLE_EVERY_STEPS == 0:
             self._check_table(MlflowReader(self._world))
@@ -49,6 +56,25 @@ class Checker:
         for reader in self._readers:
             self._check_table(reader)
         self._world.cli("check")
+
+    def close(self):
+        for watch, _ in self._watches.values():
+            watch.close()
+
+    def _check_watches(self):
+        """Require that a model server which watches an alias or a stage arrives at its current target."""
+        for name, pointer in WATCHED:
+            registered = self._world.model.models.get(name)
+            version = registered and target_of(registered, pointer)
+            if (name, pointer) not in self._watches:
+                if version is None:
+                    continue
+                watched, stage = pointer_arguments(name, pointer)
+                self._watches[name, pointer] = self._world.md.watch_promotions(watched, stage=stage), None
+            watch, target = self._watches[name, pointer]
+            while target != (version and version.id):
+                target = watch.next(timeout_s=TIMEOUT_S).after
+            self._watches[name, pointer] = watch, target
 
     def _check_table(self, reader):
         rows, runs = reader.table(), self._world.model.runs
@@ -64,15 +90,13 @@ class Checker:
         for reader in readers if self._thorough else [readers[zlib.crc32(b"%d" % self._reads) % len(readers)]]:
             try:
                 reported = getattr(reader, subject[0])(*subject[1:])
-            except (*REJECTIONS, ContentError):
-                if subject in self._facts:
-                    raise
-                reported = None
+            except (*REJECTIONS, ContentError) as error:
+                reported = repr(error) if subject in self._facts else None
             self._compare(reader, subject, reported)
 
     def _compare(self, reader, subject, reported):
         expected = self._facts.get(subject)
-        if expected is not None and reported is not None:
+        if expected is not None and isinstance(reported, dict):
             expected = {name: expected[name] for name in reported}
         assert reported in ({}, expected), (
             f"{type(reader).__name__} disagrees with the model\n"
@@ -97,4 +121,4 @@ def _must_be_missing(model, subject):
         return all(run.mlflow_id != subject[1].mlflow_id for run in model.runs)  # a key gives the same id again
     if subject[0] == "content":
         return not subject[1].model.deleted and not subject[1].is_prompt  # else the name may be another model's
-    return subject[0] not in {"points", "files"}
+    return subject[0] not in {"points", "files", "history"}

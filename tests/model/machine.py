@@ -1,6 +1,7 @@
 """The Hypothesis state machine, which is built from the rules, and the random search with it."""
 
 import collections
+import math
 import sys
 
 import hypothesis
@@ -10,12 +11,14 @@ from hypothesis import strategies as st
 from tests.model import internals
 from tests.model.invariants import Checker
 from tests.model.known_faults import KNOWN_FAULTS
+from tests.model.promotions import record_moves
 from tests.model.rules import RULES
 from tests.model.rules.declaration import Pick
 from tests.model.rules.trainings import train
 from tests.model.world import World
 
 STEPS_PER_EXAMPLE = 60
+EXAMPLES_PER_BATCH = 50
 POSITION = st.integers(0, 5)
 """Stands for one of a `Pick`'s candidates, counted from the newest."""
 
@@ -45,7 +48,6 @@ class Search:
     def run(self, seed, steps, *, shrink=False):
         """Search for at least this many steps. Raises the first failure, with its steps in the notes."""
         settings = hypothesis.settings(
-            max_examples=max(1, min(steps // STEPS_PER_EXAMPLE, 50)),
             stateful_step_count=STEPS_PER_EXAMPLE,
             phases=[Phase.generate, Phase.shrink] if shrink else [Phase.generate],
             database=None,
@@ -57,8 +59,9 @@ class Search:
         )
         with internals.without_background_uploads():
             while self.steps < steps:  # in batches, since Hypothesis keeps what it has tried in memory
+                examples = min(math.ceil((steps - self.steps) / STEPS_PER_EXAMPLE), EXAMPLES_PER_BATCH)
                 machine = hypothesis.seed(f"{seed}/{self.steps}")(self.machine)
-                stateful.run_state_machine_as_test(machine, settings=settings)
+                stateful.run_state_machine_as_test(machine, settings=hypothesis.settings(settings, max_examples=examples))
 
 
 class _Machine(stateful.RuleBasedStateMachine):
@@ -84,6 +87,7 @@ class _Machine(stateful.RuleBasedStateMachine):
                 search.calls.update(world.calls)
                 declared = {arguments["via"]} if "via" in arguments else set(rule.calls)
                 assert declared <= world.calls, f"the rule has not called {declared}"
+            record_moves(world.model)
             self.checker.after_step(named)
 
     def teardown(self):
@@ -98,6 +102,7 @@ class _Machine(stateful.RuleBasedStateMachine):
             finally:
                 if isinstance(failure, Exception) and self.search.steps_to_failure is None:
                     self.search.steps_to_failure = self.search.steps
+                self.checker.close()
                 self.world.close()
 
 

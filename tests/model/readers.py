@@ -9,6 +9,7 @@ import re
 from pathlib import Path
 
 import synod
+from tests.model.promotions import pointer_arguments
 from tests.model.records import COMPLETE, PURGED
 from tests.model.rules.declaration import METRICS, TAG_NAMES
 from tests.model.rules.registry import PROMPT_TEXT
@@ -45,6 +46,10 @@ def _row(row):
         "tags": _own_tags(_columns(row, "tags.")),
         "last": {name: float(value) for name, value in _columns(row, "metrics.").items() if name in METRICS},
     }
+
+
+def _moves(pairs):
+    return {"moves": [(before, after) for before, after in pairs if before != after]}
 
 
 def _weights(path):
@@ -96,6 +101,12 @@ class NativeReader:
 
     def alias(self, name, word):
         return {"id": self._md.resolve(f"{name}@{word}").id}
+
+    def history(self, name, pointer):
+        name, stage = pointer_arguments(name, pointer)
+        moves = synod.promotions(name, stage=stage, **self._address)
+        assert not any(move.gap for move in moves), f"a move was not recorded: {moves}"
+        return _moves((move.before, move.after) for move in moves)
 
     def version(self, version):
         md, identity = self._md, version.id
@@ -150,6 +161,11 @@ class CommandReader:
 
     def alias(self, name, word):
         return next(({"id": identity} for identity in self._cli("alias", f"{name}@{word}").values()), None)
+
+    def history(self, name, pointer):
+        name, stage = pointer_arguments(name, pointer)
+        moves = self._cli("promotions", name, "--limit", 1000, *(["--stage", stage] if stage else []))
+        return _moves((move.get("before"), move.get("after")) for move in moves)
 
     def version(self, version):
         shown = self._cli("show", version.id)
@@ -287,6 +303,15 @@ class ConsoleReader:
             stages[number] = re.search(r"<option selected>(\w+)", row)[1]
             aliases |= dict.fromkeys(re.findall(rf'name="alias" value="{name}@(\w+)"', row), number)
         return {"stages": stages, "aliases": aliases}
+
+    def history(self, name, pointer):
+        name, stage = pointer_arguments(name, pointer)
+        text = self._page("/promotions", name=name, stage=stage or "").text
+        ids = [
+            int(found) if found else None
+            for found in re.findall(r'<td><(?:a href="/artifacts/(\d+)|span class="type">none)', text)
+        ]
+        return _moves(zip(ids[::2], ids[1::2], strict=True))
 
     def content(self, version):
         if version.is_prompt or not version.in_root:

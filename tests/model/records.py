@@ -37,6 +37,8 @@ class Version:
     id: int = 0
     state: str = PUBLISHED
     stage_tag: str | None = None
+    recorded_stage: str = "None"
+    """Its stage as the histories know it."""
     tags: dict[str, str] = field(default_factory=dict)
     description: str = ""
     is_prompt: bool = False
@@ -53,9 +55,24 @@ class Version:
     def stage(self):
         return "Archived" if self.state == ARCHIVED else self.stage_tag or "None"
 
+    def set_stage(self, stage):
+        self.state = ARCHIVED if stage == "Archived" else PUBLISHED
+        self.stage_tag = None if stage in {"Archived", "None"} else stage
+
     @property
     def aliases(self):
         return sorted(word for word, target in self.model.aliases.items() if target is self)
+
+
+@dataclass(eq=False)
+class History:
+    """The moves of one alias or stage."""
+
+    moves: list[tuple[Version | None, Version | None]] = field(default_factory=list)
+    entries: list[tuple[Version, str]] = field(default_factory=list)
+    """The versions that entered a stage, with the stages that they came from."""
+    to_undo: list[tuple[Version | None, int]] = field(default_factory=list)
+    """For each move that a rollback has not undone, the target and the number of `entries` before it."""
 
 
 @dataclass(eq=False)
@@ -65,6 +82,8 @@ class RegisteredModel:
     deleted: bool = False
     versions: list[Version] = field(default_factory=list)
     aliases: dict[str, Version] = field(default_factory=dict)
+    histories: dict[str, History] = field(default_factory=dict)
+    """By an alias's word, or by stage."""
     tags: dict[str, str] = field(default_factory=dict)
     description: str = ""
 
@@ -131,6 +150,9 @@ class Run:
 
     def end(self, state, *, expired=False):
         self.state, self.expired, self.leased = state, expired, False
+
+    def revive(self):
+        self.deleted = self.experiment.deleted = False
 
     def last_files(self):
         """Return the last file of each name."""

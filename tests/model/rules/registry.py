@@ -1,5 +1,6 @@
 """Rules for registered models and prompts: versions, aliases, stages, tags, renaming and deletion."""
 
+from tests.model import promotions
 from tests.model.records import ARCHIVED, PUBLISHED, PURGED, RegisteredModel, set_tag
 from tests.model.rules.declaration import (
     ALIAS,
@@ -23,6 +24,11 @@ PROMPT_TEXT = "mlflow.prompt.text"
 
 PLAIN_MODEL = Pick(lambda model: [each for each in model.models.values() if not each.is_prompt])
 ALIASED = Pick(lambda model: [each for each in model.versions if each.aliases])
+MOVED = Pick(
+    lambda model: [
+        (each, pointer) for each in model.models.values() for pointer, it in each.histories.items() if len(it.moves) > 1
+    ]
+)
 
 
 def _named(version):
@@ -110,8 +116,6 @@ def publish_draft(world, *, via, name):
     weight=3, version=VERSION, word=ALIAS, spelling=one_of("number", "name", "id"),
 )  # fmt: skip
 def set_alias(world, *, via, version, word, spelling):
-    if (via, spelling) == ("md alias", "number") and "alias-number" in world.avoided:
-        return False
     alias = f"{version.model.name}@{word}"
     ref = {"number": version.number, "name": version.ref, "id": version.id}[spelling]
     with accepted_if(version.state != PURGED):
@@ -126,7 +130,6 @@ def set_alias(world, *, via, version, word, spelling):
         else:
             world.form(version.id, via.split()[1], alias=alias if via == "form alias" else word)
         version.model.aliases[word] = version
-    return True
 
 
 @rule("md alias", "Metadata.alias", "DELETE registered-models/alias", "form remove-alias", version=ALIASED)
@@ -145,21 +148,41 @@ def remove_alias(world, *, via, version):
 
 
 @rule(
-    "POST model-versions/transition-stage", "form stage", weight=2,
-    version=VERSION, stage=one_of("Production", "Staging", "Archived", "None"), archive_others=FLAG,
+    "POST model-versions/transition-stage", "form stage", "Metadata.set_stage", "md stage", weight=3,
+    version=VERSION, stage=one_of("Production", "Staging", "Production", "Archived", "None"), archive_others=FLAG,
 )  # fmt: skip
 def set_stage(world, *, via, version, stage, archive_others):
-    active = stage in {"Production", "Staging"}
-    archive_others = archive_others and active and is_mlflow(via)
+    archive_others = archive_others and stage in promotions.STAGES and via != "form stage"
     with accepted_if(version.state != PURGED):
         if is_mlflow(via):
             world.mlflow(via, **_named(version), stage=stage, archive_existing_versions=archive_others)
-        else:
+        elif via == "form stage":
             world.form(version.id, "stage", stage=stage)
+        elif via == "md stage":
+            world.cli("stage", version.ref, stage, *["--archive-others"] * archive_others)
+        else:
+            world.md.set_stage(version.ref, stage, archive_others=archive_others)
         for other in version.model.versions:
             if archive_others and other.state == PUBLISHED and other.stage == stage:
-                other.state, other.stage_tag = ARCHIVED, None
-        version.state, version.stage_tag = ARCHIVED if stage == "Archived" else PUBLISHED, stage if active else None
+                other.set_stage("Archived")
+        version.set_stage(stage)
+
+
+@rule("synod.rollback", "Metadata.rollback", "md rollback", "form rollback", weight=2, moved=MOVED)
+def roll_back(world, *, via, moved):
+    registered, pointer = moved
+    name, stage = promotions.pointer_arguments(registered.name, pointer)
+    with accepted_if(promotions.may_roll_back(registered.histories[pointer])):
+        if via == "synod.rollback":
+            world.synod.rollback(name, stage=stage, **world.address)
+        elif via == "Metadata.rollback":
+            world.md.rollback(name, stage=stage)
+        elif via == "md rollback":
+            world.cli("rollback", name, *(["--stage", stage] if stage else []))
+        else:
+            current = promotions.target_of(registered, pointer)
+            world.form(current.id if current else 0, "rollback", name=name, stage=stage or "")
+        promotions.roll_back(world.model, registered, pointer)
 
 
 @rule("Metadata.archive", "md archive", "form archive", version=VERSION)

@@ -51,13 +51,10 @@ def create_run(world, *, experiment, name):
 @rule("POST runs/update", run=RUN, status=one_of(*STATES))
 def set_status(world, *, run, status):
     deferred = run.leased and status in {"FINISHED", "RUNNING"}
-    if deferred and "finished-live-run" in world.avoided:
-        return False
     with accepted_if(not run.deleted):
         world.mlflow("POST runs/update", run_id=run.mlflow_id, status=status)
         if not deferred:
             run.end(STATES[status])
-    return True
 
 
 @rule("Metadata.cancel", "md cancel", run=RUN)

@@ -74,7 +74,7 @@ def requeue(world, *, earlier, work, end, **options):
 
 
 def _train(world, attempt, work, end):
-    if not _avoids(world, attempt, attempts.find_keyed_run(world.model, attempt)):
+    if not _avoids(world, attempt):
         attempts.hand_over(world.model, attempt)
         if _start(world, attempt, None, lambda: _start_run(world, attempt)):
             _work(world, attempt, work, end)
@@ -98,7 +98,7 @@ def resume(world, *, via, run, work, end, **options):
     attempt = _new_attempt(world, **options)
     attempt.step, attempt.recorded = options["step"], via == "synod.start_run"
     waiting = any(each.run is None and (each.experiment, each.key) == run.key for each in world.model.spools)
-    if _avoids(world, attempt, run) or (waiting and not attempt.recorded):
+    if waiting and not attempt.recorded and "unordered-resume" in world.avoided:
         return False
     arguments = {"step": attempt.step, "reopen": attempt.reopen, **OPTIONS}
 
@@ -144,7 +144,7 @@ def sync(world, *, attempt, whole_host):
     """Upload one spool or all of a host, and discard those that the store rejects."""
     model = world.model
     chosen = [each for each in model.spools if each is attempt or (whole_host and each.host == attempt.host)]
-    if any(_avoids(world, each, each.run or attempts.find_keyed_run(model, each)) for each in chosen):
+    if any(_avoids(world, each) for each in chosen):
         return False
     rejected = [each for each in chosen if not attempts.upload_spool(model, each)]
     with accepted_if(not rejected):
@@ -156,21 +156,12 @@ def sync(world, *, attempt, whole_host):
     return True
 
 
-def _avoids(world, attempt, run):
+def _avoids(world, attempt):
+    """Return True if the attempt's start would provoke a known fault."""
     model = world.model
-    experiment = run.experiment if run else model.find_experiment(attempt.experiment)
-    if "reused-key" in world.avoided and run is None and attempt.key is not None:
-        uploaded = [each.key for each in model.deleted_runs if any(file.uploaded for file in each.files)]
-        if (attempt.experiment, attempt.key) in uploaded:
-            return True
-    if "deleted-run" in world.avoided and any(each is not None and each.deleted for each in (run, experiment)):
-        return True
-    if "late-spool" in world.avoided and attempt.run is None:
-        # No attempt may overtake an offline one.
-        key = run.key if run else (attempt.experiment, attempt.key)
-        earlier = [each for each in model.spools if each.run is None and each.started < attempt.started]
-        return any(each.key and (each.experiment, each.key) == key for each in earlier)
-    return False
+    uploaded = [run.key for run in model.deleted_runs if any(file.uploaded for file in run.files)]
+    creates = attempt.run is None and attempts.find_keyed_run(model, attempt) is None
+    return "reused-key" in world.avoided and creates and (attempt.experiment, attempt.key) in uploaded
 
 
 def _new_attempt(world, *, key=None, step, **fields):

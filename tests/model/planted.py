@@ -1,0 +1,82 @@
+"""Planted bugs: overrides of one method each, in different areas, which random search must find."""
+
+from collections.abc import Callable
+from typing import NamedTuple
+from unittest import mock
+
+from msgspec.structs import replace
+
+from replica.metadata.assets.aliases import AliasStore
+from replica.metadata.metrics.truncation import PointTruncator
+from replica.metadata.mlflow.ended_runs import EndedRuns
+from replica.metadata.space.garbage import FileGroup
+from replica.metadata.space.planner import Planner
+from replica.metadata.tracking.backfill import Backfill
+
+
+class PlantedBug(NamedTuple):
+    owner: type
+    method: str
+    override: Callable
+    """Receives the original method, and then its arguments."""
+    rules: str
+    """The rules of its area. A search among them is short enough for every change."""
+    symptom: str
+    """A regular expression for the failure."""
+
+    def patch(self):
+        original = getattr(self.owner, self.method)
+        return mock.patch.object(self.owner, self.method, lambda *args, **kw: self.override(original, *args, **kw))
+
+
+def _keep_the_first_repeated_step(original, self, identity, step, fence):
+    return original(self, identity, step + 1, fence)
+
+
+def _overwrite_later_parameters(original, self, record):
+    return original(replace(self, params=set()), record)
+
+
+def _leave_aliases_behind(original, self, txn, asset, alias, _new_alias):
+    return original(self, txn, asset, alias, None)
+
+
+def _overlook_stages(original, self, node):
+    return original(self, replace(node, stage=None))
+
+
+def _overlook_references(original, self):
+    self.references.clear()
+    return original(self)
+
+
+def _keep_outdated_runs(original, self, _objects, owners):
+    return original(self, set(), owners)
+
+
+PLANTED = {
+    "truncation": PlantedBug(
+        PointTruncator, "truncate", _keep_the_first_repeated_step,
+        "train resume log log_point merge_points", r"subject: +\('(points|run)'",
+    ),
+    "backfill": PlantedBug(
+        Backfill, "filter_record", _overwrite_later_parameters,
+        "train_offline requeue sync log_param", r"subject: +\('run'",
+    ),
+    "renaming": PlantedBug(
+        AliasStore, "write_rename", _leave_aliases_behind,
+        "publish_draft set_alias rename_model remove_alias", r"subject: +\('(model|alias|version|history)'",
+    ),
+    "deletion": PlantedBug(
+        Planner, "_users", _overlook_stages,
+        "train set_stage prune delete_run", r"is gone|the model rejects it|subject: +\('(model|version)'",
+    ),
+    "collection": PlantedBug(
+        FileGroup, "garbage", _overlook_references,
+        "train register_upload copy_version delete_version delete_run gc", r"is gone|subject: +\('(file|content)'",
+    ),
+    "search-cache": PlantedBug(
+        EndedRuns, "invalidate", _keep_outdated_runs,
+        "train rename_run tag_run soft_delete_run restore_run", r"MlflowReader disagrees",
+    ),
+}  # fmt: skip
