@@ -26,6 +26,7 @@ JOBS ?= 2
 ZOO_ARGS ?=
 MUTANTS_ARGS ?=
 FUZZ_ARGS ?=
+MODEL_ARGS ?=
 PEERS_ARGS ?=
 FIGURES_ARGS ?=
 # MLflow is measured on the same interpreter as Synod, which that of .peers need not be.
@@ -60,6 +61,11 @@ peers: $(VENV)/.stamp-dev $(VENV)/.stamp-peers ## install etcd, Kubernetes, MLfl
 .PHONY: test-peers
 test-peers: peers ## the tests against those programs and the last release; a skip is a failure
 	@env -u PYTHONDONTWRITEBYTECODE $(BIN)/python -m pytest --peers -n 2 --dist loadfile $(PYTEST_ARGS)
+
+.PHONY: test-last-release
+test-last-release: $(VENV)/.stamp-dev ## the last release's own metadata and CLI tests, and its manual's examples, against this code
+	@env -u PYTHONDONTWRITEBYTECODE SHORT_SWEEPS=1 $(BIN)/python -m tests.last_release --tmpfs -n $(WORKERS) \
+		--dist worksteal $(PYTEST_ARGS)
 
 .PHONY: quick
 quick: $(VENV)/.stamp-dev ## lint and the core tests
@@ -143,6 +149,10 @@ pins: $(VENV)/.stamp-dev ## renew the simulator seeds that are pinned in the tes
 mutants: $(VENV)/.stamp-mutants ## make the protocol wrong in 240 places and see who notices (MUTANTS_ARGS="--jobs 2")
 	@$(BIN)/python -m tests.mutation $(MUTANTS_ARGS)
 
+.PHONY: model
+model: $(VENV)/.stamp-dev ## random steps through all entry points of the metadata layer, beside a model (MODEL_ARGS="--steps 100000")
+	@$(BIN)/python -m tests.model $(MODEL_ARGS)
+
 .PHONY: fuzz
 fuzz: $(VENV)/.stamp-dev ## malformed and random input for the gRPC engine, and on every port of running replicas (FUZZ_ARGS="--inputs 100000")
 	@$(BIN)/python -m tests.unit.rpc.fuzz $(FUZZ_ARGS)
@@ -164,7 +174,8 @@ define environment
 	@[ -x "$(1)/bin/python" ] || { echo "Creating $(1)"; "$(2)" -m venv "$(1)"; }
 endef
 
-$(VENV)/.stamp-%: pyproject.toml
+# replica/__init__.py has the version.
+$(VENV)/.stamp-%: pyproject.toml replica/__init__.py
 	$(call environment,$(VENV),$(PYTHON))
 	@echo "Installing Synod into $(VENV) (the first time this takes a minute or two)"
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --editable ".[$(EXTRAS_$*)]"

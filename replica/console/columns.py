@@ -11,12 +11,22 @@ from typing import Any, Final
 import msgspec
 
 from replica.metadata import FilterError
-from replica.metadata.mlflow.mapping import SPELLING, end_time_of
-from replica.metadata.mlflow.models.mapping import DESCRIPTION_TAG, DETAILS
-from replica.metadata.model import RUN_TYPE, RUNNING, AnyObject, Execution, TypeDef, now_ms
+from replica.metadata.model import (
+    DESCRIPTION_TAG,
+    DETAILS_PROPERTY,
+    RUN_TYPE,
+    RUNNING,
+    SPELLING_TAG_PREFIX,
+    AnyObject,
+    Execution,
+    TypeDef,
+    end_time_of,
+    now_ms,
+)
 from replica.metadata.objects.tags import NOTE
-from replica.metadata.query.filters import NAMESPACES, Field
+from replica.metadata.query.filters import NAMESPACES
 from replica.metadata.query.plan import NO_RELATED_DATA, RelatedData, field_getter, parse_order
+from replica.metadata.query.syntax import Field
 
 SELECTED_MAX: Final = 30
 
@@ -40,10 +50,21 @@ SYSTEM_TAGS: Final = "mlflow."
 
 NOTE_TAGS: Final = (NOTE, "mlflow.note.content", DESCRIPTION_TAG)
 
-INTERNAL_FIELDS: Final = (f"custom.{MANIFEST}", f"properties.{MANIFEST}", "custom.mlflow.", f"tags.{SPELLING}")
+INTERNAL_FIELDS: Final = (
+    f"custom.{MANIFEST}",
+    f"properties.{MANIFEST}",
+    "custom.mlflow.",
+    f"tags.{SPELLING_TAG_PREFIX}",
+)
 
 UNLISTED_FIELDS: Final = (f"metrics.{SYSTEM_METRICS}", f"tags.{SYSTEM_TAGS}")
 """Prefixes of columns that are offered, but hidden by default."""
+
+
+class SpelledNumber(float):
+    """A parameter that is computed with as a number, and displayed as it was logged."""
+
+    text: str
 
 
 class Column(msgspec.Struct, frozen=True, kw_only=True):
@@ -70,7 +91,7 @@ class Column(msgspec.Struct, frozen=True, kw_only=True):
 
 def is_internal(field: str) -> bool:
     """Return True for bookkeeping that pages show in another form, or not at all."""
-    return field == f"custom.{DETAILS}" or field.startswith(INTERNAL_FIELDS)
+    return field == f"custom.{DETAILS_PROPERTY}" or field.startswith(INTERNAL_FIELDS)
 
 
 def note_tag(tags: Mapping[str, str]) -> str:
@@ -110,7 +131,7 @@ def available_columns(
                 values.setdefault(name, []).append(value)
         for name, some in values.items():
             if not is_internal(field := f"{namespace}.{name}"):
-                numeric = all(type(each) in {int, float} for each in some) if some else declared[name]
+                numeric = all(type(each) in {int, float, SpelledNumber} for each in some) if some else declared[name]
                 varies = any(each != some[0] for each in some)
                 columns.append(Column(field=field, name=name, numeric=numeric, used=len(some), varies=varies))
     provenance = Counter(f"properties.{name}" for each in items if each.type == RUN_TYPE for name in each.properties)

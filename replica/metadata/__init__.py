@@ -13,6 +13,7 @@ keys, so a protocol that orders keys independently raises `NeedsTotalOrder`.
 ``docs/internals/metadata.md`` describes the guarantees and the key layout.
 """
 
+from replica.metadata.assets.promotion_watch import PromotionWatch
 from replica.metadata.bulk_load import Load
 from replica.metadata.errors import (
     AliasMoved,
@@ -36,6 +37,7 @@ from replica.metadata.errors import (
     WrongState,
     WrongValue,
 )
+from replica.metadata.lifecycle.outputs import Output
 from replica.metadata.model import (
     Artifact,
     Asset,
@@ -46,6 +48,8 @@ from replica.metadata.model import (
     Execution,
     MetricSummary,
     Point,
+    Promotion,
+    StageChange,
     TypeDef,
     Version,
 )
@@ -54,9 +58,8 @@ from replica.metadata.results import Curve, Curves, History, Lineage, Page, Summ
 from replica.metadata.space.reports import Deletion, Usage
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.sync import Metadata, SyncChanges, SyncLoad
-from replica.metadata.tracking.outputs import Output
+from replica.metadata.sync_run import SyncRun
 from replica.metadata.tracking.run import Run
-from replica.metadata.tracking.sync_run import SyncRun
 
 __all__ = [
     # APIs
@@ -78,6 +81,8 @@ __all__ = [
     "Curve",
     "Curves",
     "AuditRecord",
+    "Promotion",
+    "StageChange",
     # results and handles
     "Page",
     "Lineage",
@@ -85,6 +90,7 @@ __all__ = [
     "Change",
     "Changes",
     "SyncChanges",
+    "PromotionWatch",
     "Run",
     "SyncRun",
     "Output",

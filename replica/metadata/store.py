@@ -7,11 +7,19 @@ from typing import TYPE_CHECKING, Any, overload
 
 from replica.client import AsyncStore
 from replica.kv.operations import Simple
+from replica.metadata.assets.aliases import AliasStore
 from replica.metadata.assets.contents import ContentStore
+from replica.metadata.assets.models import ModelStore
+from replica.metadata.assets.promotion_watch import PromotionWatch
+from replica.metadata.assets.promotions import PromotionStore
+from replica.metadata.assets.references import Resolver
 from replica.metadata.assets.versions import AssetStore
 from replica.metadata.backend import Backend
 from replica.metadata.bulk_load import Load
 from replica.metadata.delegation import delegate, facade
+from replica.metadata.lifecycle.resume import ResumedRun, resume_run
+from replica.metadata.lifecycle.states import require_fence
+from replica.metadata.lifecycle.stored_runs import StoredRuns
 from replica.metadata.maintenance import FileMaintenance
 from replica.metadata.metrics.points import PointStore
 from replica.metadata.metrics.summaries import SummaryStore
@@ -37,7 +45,6 @@ from replica.metadata.storage.audit import AuditLog
 from replica.metadata.storage.database import PREFIX, Database
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.tracking.manager import RunManager
-from replica.metadata.tracking.resume import ResumedRun, require_fence, resume_run
 from replica.metadata.upgrade import Upgrader
 
 if TYPE_CHECKING:
@@ -63,12 +70,13 @@ class AsyncMetadata:
         self.store, self.keys = store, db.keys
         self._puts = _Puts(backend.writer.put_object, backend.writer.put_edge)
         self._deleter = backend.deleter
-        self._contents = ContentStore(db, reader, backend.assets, backend.files.identity)
+        self._contents = ContentStore(db, reader, backend.writer, backend.assets, backend.resolver)
         self._changes = ChangeReader(db, types, reader)
         self._maintenance = FileMaintenance(backend)
         self._upgrader = Upgrader(backend)
         self._audit = AuditLog(db)
-        self._runs = RunManager(backend, self._deleter)
+        self._runs = RunManager(backend)
+        self._stored_runs = StoredRuns(backend)
         self._indexes = IndexSelector(db)
         candidates = CandidateScanner(db, types, reader, summaries=summaries, tags=tags, indexes=self._indexes)
         pages = PageScanner(db, self._indexes, candidates)
@@ -127,10 +135,13 @@ class AsyncMetadata:
     package = delegate("backend.assets", AssetStore.package)
     archive = delegate("backend.assets", AssetStore.archive)
     unarchive = delegate("backend.assets", AssetStore.unarchive)
-    alias = delegate("backend.assets", AssetStore.alias)
-    aliases = delegate("backend.assets", AssetStore.aliases)
-    resolve = delegate("backend.assets", AssetStore.resolve)
-    lookup = delegate("backend.assets", AssetStore.lookup)
+    alias = delegate("backend.aliases", AliasStore.alias)
+    aliases = delegate("backend.aliases", AliasStore.aliases)
+    set_stage = delegate("backend.models", ModelStore.set_stage)
+    promotions = delegate("backend.promotions", PromotionStore.promotions)
+    rollback = delegate("backend.promotions", PromotionStore.rollback)
+    resolve = delegate("backend.resolver", Resolver.resolve)
+    lookup = delegate("backend.resolver", Resolver.lookup)
     assets = delegate("backend.assets", AssetStore.assets)
     asset = delegate("backend.assets", AssetStore.asset)
     versions = delegate("backend.assets", AssetStore.versions)
@@ -139,13 +150,13 @@ class AsyncMetadata:
     # Runs and metrics
     execution = delegate("_runs", RunManager.execution)
     resume = delegate("_runs", RunManager.resume)
-    cancel = delegate("_runs", RunManager.cancel)
-    reap = delegate("_runs", RunManager.reap)
-    child_runs = delegate("_runs", RunManager.child_runs)
-    parent_run = delegate("_runs", RunManager.parent_run)
-    params = delegate("_runs", RunManager.params)
+    cancel = delegate("_stored_runs", StoredRuns.cancel)
+    reap = delegate("_stored_runs", StoredRuns.reap)
+    child_runs = delegate("_stored_runs", StoredRuns.child_runs)
+    parent_run = delegate("_stored_runs", StoredRuns.parent_run)
+    params = delegate("_stored_runs", StoredRuns.params)
     log_params = delegate("_runs", RunManager.log_params)
-    files = delegate("_runs", RunManager.files)
+    files = delegate("_stored_runs", StoredRuns.files)
     log_metrics = delegate("backend.points", PointStore.log_metrics)
     metric = delegate("backend.points", PointStore.metric)
     metric_names = delegate("backend.points", PointStore.metric_names)
@@ -217,6 +228,24 @@ class AsyncMetadata:
             await self.backend.db.open()
             return None
         return await self._contents.open(ref, at=at, cache=cache, storage_options=storage_options)
+
+    async def watch_promotions(self, name: str, *, stage: str | None = None, coalesce: bool = False) -> PromotionWatch:
+        """Watch an alias, or a ``stage`` of the model ``name``: its last move if it is set, then each new target.
+
+            async with await md.watch_promotions("classifier@production") as watch:
+                async for move in watch:
+                    print(move.after_name)
+
+        It waits through outages and catches up afterwards, also if revisions have been compacted meanwhile.
+
+        Args:
+            coalesce: skip the moves that later ones have overtaken, as a server that loads each target wants.
+
+        Raises:
+            NotFound: a ``stage`` is given, and there is no such model.
+        """
+        backend = self.backend
+        return await PromotionWatch.open(backend.db, backend.types, backend.promotions, name, stage, coalesce=coalesce)
 
     def load(self) -> Load:
         """Start a bulk load, which batches many creates into each transaction.

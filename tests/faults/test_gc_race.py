@@ -14,7 +14,6 @@ import pytest
 
 from replica.datasets.content.sources import local_path
 from replica.metadata.backend import Backend
-from replica.metadata.tracking.lifecycle import define_built_in
 from tests.support.space import fetch
 from tests.support.trainings import Workstation, local_replica_pid, stop_local_replica
 
@@ -156,6 +155,6 @@ def test_every_remaining_file_verifies_and_every_point_is_there_once(tmp_path, s
 
 async def define_types(store):
     backend = Backend(store)
-    await backend.assets.version_type("model")
+    await backend.types.define_built_in("synod.model")
     for name in ("synod.run", "synod.file"):
-        await define_built_in(backend, name)
+        await backend.types.define_built_in(name)

@@ -29,13 +29,14 @@ from bench.micro.micro_metadata.scale import log
 from deploy import Cluster
 from replica.client import connect_async
 from replica.metadata import AsyncMetadata
+from replica.metadata.identifiers import default_artifact_uri
 from replica.metadata.mlflow import MlflowStore
 from replica.metadata.mlflow.entities import ACTIVE, RunInfo
-from replica.metadata.mlflow.mapping import RUN_NAME_TAG, default_artifact_uri, parse_param, run_fields
+from replica.metadata.mlflow.mapping import RUN_NAME_TAG, run_fields
 from replica.metadata.model import RUN_TYPE, SERIAL_BITS, Execution, Point
 from replica.metadata.objects.params import write_params
+from replica.metadata.objects.spellings import parse_param
 from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.tracking.lifecycle import define_built_in
 
 START_MS: Final = 1_700_000_000_000
 
@@ -179,7 +180,7 @@ async def fill_synod(endpoints: str, count: int) -> None:
     async with connect_async(endpoints, timeout_s=60.0) as connection:
         store = MlflowStore(AsyncMetadata(connection), "")
         backend, experiment = store.metadata.backend, await store.experiments.ensure("0")
-        await define_built_in(backend, RUN_TYPE)
+        await backend.types.define_built_in(RUN_TYPE)
         left = _runs(count)
 
         async def build(batch: list[tuple[RunInfo, dict[str, float], dict[str, str]]], txn: TransactionBuilder) -> None:
@@ -189,7 +190,9 @@ async def fill_synod(endpoints: str, count: int) -> None:
                 await backend.writer.create(txn, typedef, Execution(id=identity, type=RUN_TYPE, **run_fields(info)))
                 await backend.writer.link(txn, "member", identity, experiment.id)
                 write_params(backend.db, txn, identity, {name: parse_param(text) for name, text in params.items()})
-                await store.points.write(txn, identity, {name: [Point(0, metrics[name], START_MS)] for name in metrics})
+                await store.metadata.backend.appender.write_distinct(
+                    txn, identity, {name: [Point(0, metrics[name], START_MS)] for name in metrics}
+                )
 
         async def write() -> None:
             while batch := list(islice(left, TRANSACTION_RUNS)):

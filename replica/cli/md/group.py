@@ -16,7 +16,6 @@ from replica.cli.md.common import (
     open_metadata,
     print_table,
     ref_argument,
-    resolve,
     short,
     store_options,
     time_text,
@@ -24,6 +23,7 @@ from replica.cli.md.common import (
 )
 from replica.cli.md.import_export import export_command, import_command
 from replica.cli.md.maintenance import backup, check, relocate, restore, upgrade
+from replica.cli.md.promotions import promotions, rollback, stage
 from replica.cli.md.runs import metrics, runs
 from replica.cli.md.space import delete, gc, prune, purge, usage
 from replica.cli.md.tracking import cancel, download, sync, takeover
@@ -40,9 +40,9 @@ if TYPE_CHECKING:
 def md() -> None:
     """Machine-learning metadata: types, artifacts, runs, versions, lineage.
 
-    REF names an object: an id, '#number' as the console shows it, Type:name, an alias, or name@version (name@latest) of
-    a model, data set or package. Without endpoints, and with no cluster at the default ones, the commands use the local
-    store if there is one.
+    REF names an object: an id, '#number' as the console shows it, MLflow's id of a run, Type:name, an alias, or
+    name@version (name@latest) of a model, data set or package. Without endpoints, and with no cluster at the default
+    ones, the commands use the local store if there is one.
     """
 
 
@@ -120,9 +120,12 @@ def find(
 @store_options
 def show(*, ref: str, at: int | None, as_json: bool, **connection: Any) -> None:
     """Print an object with its properties, parameters, edges, contexts, aliases and metrics."""
+    from replica.metadata.model import SPELLING_TAG_PREFIX
+    from replica.metadata.objects.spellings import format_param
+
     with open_metadata(as_json=as_json, **connection) as metadata:
         revision = at or metadata.revision()
-        found = resolve(metadata, ref, revision)
+        found = metadata.lookup(ref, at=revision)
         edges = metadata.edges(found, at=revision)
         others = {each: metadata.get(each, at=revision) for edge in edges for each in (edge.source, edge.target)}
         aliases = sorted(metadata.aliases(found, at=revision)) if found.kind == "artifact" else []
@@ -136,7 +139,9 @@ def show(*, ref: str, at: int | None, as_json: bool, **connection: Any) -> None:
     for name, value in _facts(found):
         click.echo(printable(f"{name:<14}{value}"))
     for name, param in params.items():
-        click.echo(printable(f"{'parameter':<14}{name} = {json.dumps(param)}"))
+        spelling = tags.pop(SPELLING_TAG_PREFIX + name, None)
+        text = spelling if spelling == format_param(param, spelling) else json.dumps(param)
+        click.echo(printable(f"{'parameter':<14}{name} = {text}"))
     for name, text in tags.items():
         click.echo(printable(f"{'tag':<14}{name} = {text}"))
     for each in aliases:
@@ -179,7 +184,7 @@ def lineage(
 
     with open_metadata(as_json=as_json, **connection) as metadata:
         revision = at or metadata.revision()
-        root = resolve(metadata, ref, revision)
+        root = metadata.lookup(ref, at=revision)
         found = metadata.lineage(root, direction=direction, hops=hops, stop=stop, at=revision)
         if svg_path is not None:
             drawn = svg(dot(found))
@@ -203,7 +208,7 @@ def history(*, ref: str, limit: int, as_json: bool, **connection: Any) -> None:
     """Print an object's states, newest first, with what changed in each."""
     with open_metadata(as_json=as_json, **connection) as metadata:
         revision = metadata.revision()
-        found = metadata.history(resolve(metadata, ref, revision), limit=limit, at=revision)
+        found = metadata.history(metadata.lookup(ref, at=revision), limit=limit, at=revision)
     if as_json:
         click.echo(json_text(to_builtins(found)))
         return
@@ -244,15 +249,15 @@ def versions(*, name: str | None, at: int | None, as_json: bool, **connection: A
 @click.option("--since", type=click.IntRange(min=0), default=0, metavar="REVISION", help="From this revision on.")
 @store_options
 def audit(*, ref: str | None, since: int, as_json: bool, **connection: Any) -> None:
-    """Print the audit log in commit order, for one object or for all."""
+    """Print the audit log in commit order, for one object or for all. A line ends with the aliases and stages moved."""
     with open_metadata(as_json=as_json, **connection) as metadata:
-        identity = None if ref is None else resolve(metadata, ref, metadata.revision()).id
+        identity = None if ref is None else metadata.lookup(ref).id
         for each in metadata.audit(identity, since=since):
             if as_json:
                 click.echo(json_text(to_builtins(each)))
             else:
                 objects = " ".join(map(str, each.objects))
-                fields = (str(each.revision), time_text(each.time_ms), each.actor, each.action, objects)
+                fields = (str(each.revision), time_text(each.time_ms), each.actor, each.action, objects, *each.promoted)
                 click.echo("\t".join(map(printable, fields)))
 
 
@@ -310,6 +315,9 @@ for command in (
     metrics,
     tag,
     alias,
+    stage,
+    promotions,
+    rollback,
     publish,
     archive,
     delete,

@@ -10,7 +10,7 @@ import click
 
 from replica.cli.datasets.progress import progress_reporter
 from replica.cli.exit_status import EXIT_STATUS_HELP
-from replica.cli.md.common import open_metadata, print_table, ref_argument, resolve, store_options, to_builtins
+from replica.cli.md.common import open_metadata, print_table, ref_argument, store_options, to_builtins
 from replica.output import json_text, printable
 
 if TYPE_CHECKING:
@@ -57,6 +57,10 @@ def _print_report(report: Deletion, *, as_json: bool) -> None:
     "--keep", type=click.Choice(["nothing", "used", "models"]), default="nothing", show_default=True,
     help="Spare the outputs with an alias, a stage or a consumer; or those and all models.",
 )  # fmt: skip
+@click.option(
+    "--refuse", type=click.Choice(["nothing", "models", "outputs"]), default="nothing", show_default=True,
+    help="Delete nothing if a run would take a model with it; or if it has any output.",
+)  # fmt: skip
 @keep_files_option
 @dry_run_option
 @click.option("--yes", is_flag=True, help="With --filter: do not ask for confirmation.")
@@ -82,11 +86,12 @@ def delete(
     scope = {
         "cascade": options.pop("cascade"),
         "keep": options.pop("keep"),
+        "refuse": options.pop("refuse"),
         "remove_files": not options.pop("keep_files"),
     }
     with open_metadata(as_json=as_json, **options) as metadata:
         if source is None:
-            target = resolve(metadata, ref or "", metadata.revision())
+            target = metadata.lookup(ref or "")
             report = metadata.delete(target, dry_run=dry_run, **scope)
             if as_json:
                 click.echo(json_text({"deleted": None if dry_run else target.id, "report": to_builtins(report)}))
@@ -113,7 +118,7 @@ def purge(*, ref: str, keep_files: bool, as_json: bool, **connection: Any) -> No
 
     prefix, policy = connection["prefix"], None if keep_files else default_policy(None)
     with open_metadata(as_json=as_json, **connection) as metadata:
-        target = resolve(metadata, ref, metadata.revision())
+        target = metadata.lookup(ref)
         _, report = metadata.store.call(lambda store: purge_artifact(Backend(store, prefix=prefix), target, policy))
     _print_report(report, as_json=as_json)
 
@@ -127,7 +132,7 @@ def purge(*, ref: str, keep_files: bool, as_json: bool, **connection: Any) -> No
 def prune(*, run: str, keep: int, pattern: str | None, dry_run: bool, as_json: bool, **connection: Any) -> None:
     """Delete all but the last N checkpoints of a run: of each file name, or of those that match --pattern."""
     with open_metadata(as_json=as_json, **connection) as metadata:
-        report = metadata.prune(resolve(metadata, run, metadata.revision()), keep, pattern=pattern, dry_run=dry_run)
+        report = metadata.prune(metadata.lookup(run), keep, pattern=pattern, dry_run=dry_run)
     _print_report(report, as_json=as_json)
 
 

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 @click.option("--list", "only_list", is_flag=True, help="Print what is in the spool, and upload nothing.")
 @click.option("--discard", is_flag=True, help="Delete the DIRECTORIES' runs instead of uploading them.")
 @click.option("--assume-dead", is_flag=True, help="The DIRECTORIES' jobs on other hosts have ended: finish their runs.")
-@click.option("--independent", is_flag=True, help="Ranks whose key no rank 0 uses get runs of their own.")
+@click.option("--independent", is_flag=True, help="Ranks whose rank 0 never came start or resume their runs.")
 @connection_options
 def sync(
     *,
@@ -75,15 +75,13 @@ def sync(
 def _upload(runs: Sequence[SpooledRun], prefix: str, connection: dict[str, Any], *, independent: bool) -> None:
     from replica.client import AsyncStore, SynodError
     from replica.metadata import AsyncMetadata
-    from replica.metadata.tracking.independent import upload_independent
     from replica.metadata.tracking.recovery import upload_run
-
-    upload = upload_independent if independent else upload_run
 
     async def upload_all(store: AsyncStore) -> None:
         for run in runs:
             assert run.header is not None
-            await upload(AsyncMetadata(store, prefix=prefix, actor=run.header.actor).backend, run)
+            backend = AsyncMetadata(store, prefix=prefix, actor=run.header.actor).backend
+            await upload_run(backend, run, independent=independent)
 
     problem = "a store in memory ends with its process; name another with --endpoints"
     try:
@@ -159,8 +157,8 @@ def cancel(*, ref: str, as_json: bool, **connection: Any) -> None:
 def download(*, ref: str, name: str | None, target: str | None, as_json: bool, **connection: Any) -> None:
     """Download a model or data set (classifier@production), or the file NAME of a run, and print its path."""
     from replica.datasets.content import ContentError
+    from replica.metadata.fluent import find_artifact
     from replica.metadata.tracking.files import fetch_files
-    from replica.metadata.tracking.fluent import find_artifact
 
     with open_metadata(as_json=as_json, **connection) as metadata:
         artifact = find_artifact(metadata, ref, name)

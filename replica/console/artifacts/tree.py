@@ -16,10 +16,9 @@ from replica.client import KeyValue
 from replica.console.artifacts.root import ArtifactRoot, Entry, check_path, join
 from replica.metadata import Artifact
 from replica.metadata.backend import Backend
-from replica.metadata.mlflow.built_in import find_type
-from replica.metadata.mlflow.listing_cache import ListingCache, written_objects
-from replica.metadata.model import FILE_TYPE, SERIAL_BITS
-from replica.metadata.storage.keys import EdgeCode, hexadecimal, trailing_id
+from replica.metadata.model import FILE_TYPE
+from replica.metadata.storage.keys import EdgeCode, trailing_id, type_range
+from replica.metadata.storage.listing_cache import ListingCache, written_objects
 
 
 class Mount(NamedTuple):
@@ -121,7 +120,7 @@ class RunTrees:
 
     async def read(self, backend: Backend, run: int, directory_uri: str, revision: int) -> FileTree:
         """Return the files of a run with an artifact URI, whichever API logged them."""
-        typedef = await find_type(backend, "artifact", FILE_TYPE, revision)
+        typedef = await backend.types.find_type("artifact", FILE_TYPE, revision)
         files = (
             await self._files.read(_FileListing(backend, self.root, run, typedef.number), revision) if typedef else {}
         )
@@ -138,9 +137,7 @@ class _FileListing:
 
     def __init__(self, backend: Backend, root: ArtifactRoot, run: int, file_type: int) -> None:
         self.db, self._reader, self._root = backend.db, backend.reader, root
-        outputs = backend.keys.edges_of(run, EdgeCode.OUTPUTS)
-        first, last = (outputs + hexadecimal(number << SERIAL_BITS) for number in (file_type, file_type + 1))
-        self.bounds = first, last
+        self.bounds = type_range(backend.keys.edges_of(run, EdgeCode.OUTPUTS), file_type)
 
     def id_of(self, item: KeyValue) -> int:
         return trailing_id(item.key)

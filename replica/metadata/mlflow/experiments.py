@@ -11,26 +11,14 @@ import msgspec
 
 from replica.client import KeyValue
 from replica.metadata.backend import Backend
-from replica.metadata.errors import AlreadyExists
+from replica.metadata.errors import AlreadyExists, NotFound
+from replica.metadata.identifiers import DEFAULT_EXPERIMENT_ID, EXPERIMENT_PREFIX, mlflow_experiment_id
+from replica.metadata.lifecycle.experiments import experiments_among, experiments_at, read_experiment
 from replica.metadata.mlflow import mapping
-from replica.metadata.mlflow.built_in import find_type
 from replica.metadata.mlflow.entities import ACTIVE, Experiment, Pair, ViewType, in_view
 from replica.metadata.mlflow.errors import MlflowError, already_exists, invalid, not_found
-from replica.metadata.mlflow.filters import (
-    ATTRIBUTE,
-    LISTS,
-    NULLS,
-    NUMERIC,
-    TEXT,
-    Condition,
-    Field,
-    Grammar,
-    Order,
-    compile_condition,
-    parse_filter,
-    parse_order_by,
-)
-from replica.metadata.mlflow.mapping import DEFAULT_EXPERIMENT_ID, DEFAULT_EXPERIMENT_NAME, DELETED_TIME
+from replica.metadata.mlflow.filters import ATTRIBUTE, TEXT, Grammar, parse_filter, parse_order_by
+from replica.metadata.mlflow.mapping import DEFAULT_EXPERIMENT_NAME
 from replica.metadata.mlflow.paging import paginate, validate_max_results
 from replica.metadata.mlflow.tags import split_tags, write_tags
 from replica.metadata.mlflow.validation import (
@@ -41,13 +29,13 @@ from replica.metadata.mlflow.validation import (
     validate_length,
     validate_pairs,
 )
-from replica.metadata.model import EXPERIMENT, SERIAL_BITS, Context, now_ms
+from replica.metadata.model import EXPERIMENT, SERIAL_BITS, Context, is_deleted, now_ms
 from replica.metadata.objects.writer import new_object
-from replica.metadata.properties import merge_properties, validate_name
+from replica.metadata.properties import validate_name
+from replica.metadata.query.evaluator import select
+from replica.metadata.query.syntax import LISTS, NULLS, NUMERIC, Field, Order
 from replica.metadata.storage.codec import decode_object
-from replica.metadata.storage.keys import trailing_id, type_number
 from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.tracking.lifecycle import define_built_in
 
 R = TypeVar("R")
 
@@ -64,7 +52,7 @@ GRAMMAR: Final = Grammar(
 
 _ATTRIBUTES: Final[Mapping[str, Callable[[Context], Any]]] = {
     "name": lambda each: each.name,
-    "experiment_id": lambda each: int(mapping.experiment_id_of(each)),
+    "experiment_id": lambda each: int(mlflow_experiment_id(each)),
     "creation_time": lambda each: each.create_time_ms,
     "last_update_time": lambda each: each.update_time_ms,
 }
@@ -72,7 +60,7 @@ _ATTRIBUTES: Final[Mapping[str, Callable[[Context], Any]]] = {
 _ID: Final = Field(ATTRIBUTE, "experiment_id")
 _DEFAULT_ORDER: Final = (Order(Field(ATTRIBUTE, "creation_time"), descending=True), Order(_ID))
 _DEFAULT_SUFFIX: Final = " (MLflow)"
-_DEFAULT_EXTERNAL_ID: Final = mapping.EXPERIMENT_PREFIX + DEFAULT_EXPERIMENT_ID
+_DEFAULT_EXTERNAL_ID: Final = EXPERIMENT_PREFIX + DEFAULT_EXPERIMENT_ID
 
 
 def normalize_id(experiment_id: str) -> str:
@@ -84,9 +72,9 @@ def normalize_id(experiment_id: str) -> str:
 
 def require_active(experiment: Context) -> Context:
     """Return an experiment unless it is deleted. Raises `MlflowError`."""
-    if mapping.is_deleted(experiment):
+    if is_deleted(experiment):
         raise invalid(
-            f"The experiment {mapping.experiment_id_of(experiment)} must be in the 'active' state. "
+            f"The experiment {mlflow_experiment_id(experiment)} must be in the 'active' state. "
             "Current state is deleted: restore it first."
         )
     return experiment
@@ -110,11 +98,11 @@ class ExperimentStore:
     async def find(self, experiment_id: str, revision: int) -> Context | None:
         """Like `resolve`, at a revision; returns None if there is no such experiment."""
         wanted = normalize_id(experiment_id or DEFAULT_EXPERIMENT_ID)
-        item = await self._db.get_key(self._keys.external(mapping.EXPERIMENT_PREFIX + wanted), revision)
+        item = await self._db.get_key(self._keys.external(EXPERIMENT_PREFIX + wanted), revision)
         if item is None and wanted == DEFAULT_EXPERIMENT_ID:
             return await self._virtual_default(revision)
         (found,) = await self._backend.reader.read_stored([abs(int(item.value if item else wanted))], revision)
-        if isinstance(found, Context) and found.type == EXPERIMENT and mapping.experiment_id_of(found) == wanted:
+        if isinstance(found, Context) and found.type == EXPERIMENT and mlflow_experiment_id(found) == wanted:
             return found
         return None
 
@@ -122,14 +110,14 @@ class ExperimentStore:
         """Like `resolve`, but store the default experiment if it is still virtual."""
         if (experiment := await self.resolve(experiment_id)).id:
             return experiment
-        await define_built_in(self._backend, EXPERIMENT)
+        await self._backend.types.define_built_in(EXPERIMENT)
         return await self._db.transact("create experiment", lambda txn: self._ensure_in(txn, experiment_id))
 
     async def transact(
         self, action: str, experiment_id: str, write: Callable[[TransactionBuilder, Context], Awaitable[R]]
     ) -> R:
         """Commit a transaction that depends on an experiment, and stores it if it is virtual. Raises `MlflowError`."""
-        await define_built_in(self._backend, EXPERIMENT)
+        await self._backend.types.define_built_in(EXPERIMENT)
 
         async def build(txn: TransactionBuilder) -> R:
             return await write(txn, await self._ensure_in(txn, experiment_id))
@@ -138,7 +126,7 @@ class ExperimentStore:
 
     async def _ensure_in(self, txn: TransactionBuilder, experiment_id: str, time_ms: int = 0) -> Context:
         wanted = normalize_id(experiment_id or DEFAULT_EXPERIMENT_ID)
-        external = await txn.get(self._keys.external(mapping.EXPERIMENT_PREFIX + wanted))
+        external = await txn.get(self._keys.external(EXPERIMENT_PREFIX + wanted))
         if external is None and wanted == DEFAULT_EXPERIMENT_ID:
             typedef, name = await self._backend.types.type_in(txn, "context", EXPERIMENT), DEFAULT_EXPERIMENT_NAME
             while await txn.get(self._keys.name(typedef.number, name)) is not None:
@@ -149,21 +137,17 @@ class ExperimentStore:
             await self._backend.writer.create(txn, typedef, created)
             return created
         experiment = await self.read_for_update(txn, abs(int(external.value if external else wanted)))
-        if mapping.experiment_id_of(experiment) != wanted:
+        if mlflow_experiment_id(experiment) != wanted:
             raise _missing_experiment(experiment_id)
         return experiment
 
     async def id_among(self, edges: Sequence[KeyValue], revision: int) -> str:
         """Return MLflow's id of an object's experiment, given its ``member`` edges. An experiment keeps its id."""
-        experiments = await self.among([trailing_id(item.key) for item in edges], revision)
-        return mapping.experiment_id_of(experiments[min(experiments)]) if experiments else DEFAULT_EXPERIMENT_ID
+        return mlflow_experiment_id(*await experiments_at(self._backend, edges, revision))
 
     async def among(self, ids: Sequence[int], revision: int) -> dict[int, Context]:
         """Return those of the objects that are experiments, by native id."""
-        typedef = await find_type(self._backend, "context", EXPERIMENT, revision) if ids else None
-        wanted = {each for each in ids if typedef is not None and type_number(each) == typedef.number}
-        found = await self._backend.reader.read_stored(wanted, revision)
-        return {each.id: each for each in found if isinstance(each, Context)}
+        return await experiments_among(self._backend, ids, revision)
 
     async def get(self, experiment_id: str) -> Experiment:
         """Return an experiment by id. Raises `MlflowError`."""
@@ -195,7 +179,7 @@ class ExperimentStore:
             last_update_time=time_ms,
             tags=list(tags),
         )
-        return mapping.experiment_id_of(await self.insert(experiment, with_default=True))
+        return mlflow_experiment_id(await self.insert(experiment, with_default=True))
 
     async def insert(self, experiment: Experiment, *, with_default: bool = False) -> Context:
         """Store an experiment with the given id, times and stage. Raises `MlflowError` if its name or id is taken."""
@@ -210,31 +194,15 @@ class ExperimentStore:
         _validate_name(name)
 
         async def write(txn: TransactionBuilder, before: Context) -> None:
-            if mapping.is_deleted(before):
+            if is_deleted(before):
                 raise MlflowError("INVALID_STATE", "Cannot rename a non-active experiment: restore it first.")
-            typedef = await self._backend.types.type_in(txn, "context", EXPERIMENT)
-            if before.name != name:
-                txn.delete(self._keys.name_entry(typedef, before.name or "", before.id))
-                await self._backend.writer.claim_name(txn, typedef, name, before.id)
             after = msgspec.structs.replace(before, name=name, update_time_ms=now_ms())
-            self._backend.writer.write(txn, typedef, before, after)
+            await self._backend.writer.replace(txn, before, after)
 
         try:
             await self.transact("rename experiment", require("experiment_id", experiment_id), write)
         except AlreadyExists:
             raise already_exists(f"Experiment(name={name}) already exists, possibly deleted.") from None
-
-    async def set_deleted(self, identity: int, *, deleted: bool) -> None:
-        """Set the lifecycle stage of an experiment, but not that of its runs."""
-
-        async def build(txn: TransactionBuilder) -> None:
-            before = await self.read_for_update(txn, identity)
-            custom = merge_properties(before.custom, {DELETED_TIME: now_ms() if deleted else None})
-            after = msgspec.structs.replace(before, custom=custom, update_time_ms=now_ms())
-            typedef = await self._backend.types.type_in(txn, "context", EXPERIMENT)
-            self._backend.writer.write(txn, typedef, before, after)
-
-        await self._db.transact("delete experiment" if deleted else "restore experiment", build, reading=True)
 
     async def set_tag(self, experiment_id: str, tag: Pair) -> None:
         """Set a tag of an active experiment. Raises `MlflowError`."""
@@ -250,17 +218,20 @@ class ExperimentStore:
     ) -> tuple[list[Experiment], str | None]:
         """Return a page of experiments, and the token of the next. Raises `MlflowError`."""
         validate_max_results(max_results)
-        conditions = [_with_numeric_id(each) for each in parse_filter(source, GRAMMAR)]
+        conditions = [
+            each.map_constants(lambda text: int(normalize_id(text))) if each.field == _ID else each
+            for each in parse_filter(source, GRAMMAR)
+        ]
         orders = [*(parse_order_by(order_by, GRAMMAR) or _DEFAULT_ORDER), Order(_ID, descending=True)]
         revision = await self._db.revision()
-        found = [each for each in await self.all(revision) if in_view(view, deleted=mapping.is_deleted(each))]
+        found = [each for each in await self.all(revision) if in_view(view, deleted=is_deleted(each))]
         for condition in sorted(conditions, key=lambda each: each.field.entity != ATTRIBUTE):
-            test, (entity, key) = compile_condition(condition), condition.field
-            if entity == ATTRIBUTE:
-                found = [each for each in found if test(_ATTRIBUTES[key](each))]
+            key = condition.field.key
+            if condition.field.entity == ATTRIBUTE:
+                found = select(found, map(_ATTRIBUTES[key], found), condition)
             else:
                 tags = await self._backend.tags.tags_at([each.id for each in found], revision)
-                found = [each for each in found if test(tags[each.id].get(key))]
+                found = select(found, [tags[each.id].get(key) for each in found], condition)
         keys = [(_ATTRIBUTES[each.field.key], each.descending) for each in orders]
         page, token = paginate(found, keys, max_results, token)
         return await self._with_tags(page, revision), token
@@ -268,7 +239,7 @@ class ExperimentStore:
     async def all(self, revision: int) -> list[Context]:
         """Return all experiments."""
         found: list[Context] = []
-        if (typedef := await find_type(self._backend, "context", EXPERIMENT, revision)) is not None:
+        if (typedef := await self._backend.types.find_type("context", EXPERIMENT, revision)) is not None:
             async for page in self._db.scan(*self._keys.objects_of(typedef.number), revision):
                 found += [each for each in map(decode_object, page) if isinstance(each, Context)]
         if not any(each.external_id == _DEFAULT_EXTERNAL_ID for each in found):
@@ -277,11 +248,10 @@ class ExperimentStore:
 
     async def read_for_update(self, txn: TransactionBuilder, identity: int) -> Context:
         """Read an experiment, and require that it is unchanged at commit. Raises `MlflowError`."""
-        item = await txn.get(self._keys.object(identity))
-        found = None if item is None else decode_object(item)
-        if not isinstance(found, Context) or found.type != EXPERIMENT:
-            raise _missing_experiment(str(identity))
-        return found
+        try:
+            return await read_experiment(self._backend, txn, identity)
+        except NotFound:
+            raise _missing_experiment(str(identity)) from None
 
     async def _virtual_default(self, revision: int) -> Context:
         name = DEFAULT_EXPERIMENT_NAME
@@ -290,7 +260,7 @@ class ExperimentStore:
         return Context(id=0, type=EXPERIMENT, name=name, external_id=_DEFAULT_EXTERNAL_ID)
 
     async def _by_name(self, name: str, revision: int) -> Context | None:
-        typedef = await find_type(self._backend, "context", EXPERIMENT, revision)
+        typedef = await self._backend.types.find_type("context", EXPERIMENT, revision)
         ids = await self._backend.reader.ids_by_name([typedef] if typedef else [], [name], revision)
         return next(iter((await self.among(list(ids), revision)).values()), None)
 
@@ -299,7 +269,7 @@ class ExperimentStore:
         return [mapping.to_experiment(each, tags[each.id]) for each in found]
 
     async def _create(self, fields: dict[str, Any], tags: Mapping[str, str], *, with_default: bool) -> Context:
-        await define_built_in(self._backend, EXPERIMENT)
+        await self._backend.types.define_built_in(EXPERIMENT)
         serial = await self._db.serial()
         first, *rest = split_tags(tags)
 
@@ -344,12 +314,3 @@ def _validate_location(location: str) -> str:
     if parts.fragment or parts.params or parts.scheme == "runs" or ".." in unquote(parts.query):
         raise invalid(f"Invalid artifact location {location!r}: runs:/ URIs, fragments and params are not allowed.")
     return location
-
-
-def _with_numeric_id(condition: Condition) -> Condition:
-    """Convert the quoted ids of a condition on ``experiment_id`` to numbers."""
-    if condition.field != _ID:
-        return condition
-    if condition.operator in LISTS:
-        return condition._replace(value=frozenset(int(normalize_id(each)) for each in condition.value))
-    return condition._replace(value=int(normalize_id(condition.value)))

@@ -9,7 +9,7 @@ There is one copy of everything, in the existing key layout, so both APIs, the c
   of, or else to the default experiment. Its start time is the creation time, and its user the property ``user``.
 - A running MLflow run has a liveness key without a lease, so it never expires and is never reaped.
 - What has no native field is a custom property that starts with ``mlflow.``. A run or experiment is soft-deleted if it
-  has `DELETED_TIME`; `ACTIVE_FILTER` excludes those.
+  has `DELETED_PROPERTY`; `ACTIVE_FILTER` excludes those.
 - **Tags** are native tags. ``mlflow.runName`` is the name, and ``mlflow.parentRunId`` is also a ``part`` edge.
 - **Parameters** are native parameters, stored as numbers or booleans if they spell one. If ``str`` of the number is
   not the original text, as for ``1e-5``, the text is kept in the tag `SPELLING` + name, which MLflow's API hides.
@@ -22,52 +22,43 @@ from __future__ import annotations
 
 import hashlib
 import json
-import math
 import re
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
 
+from replica.metadata.identifiers import (
+    EXPERIMENT_PREFIX,
+    PROXY,
+    artifact_uri_of,
+    default_artifact_uri,
+    mlflow_experiment_id,
+    mlflow_run_id,
+)
 from replica.metadata.mlflow.entities import ACTIVE, DELETED, Dataset, Experiment, Pair, RunInfo, Status, to_pairs
 from replica.metadata.model import (
+    ARTIFACT_URI,
     CANCELED,
     COMPLETE,
     DATASET_REFERENCE_TYPE,
     DELETED_PROPERTY,
+    END_TIME,
     FAILED,
-    LEASE_ENDED,
     RUNNING,
+    SCHEDULED,
     SPELLING_TAG_PREFIX,
     Artifact,
     Context,
     Execution,
-    Object,
+    end_time_of,
+    is_deleted,
 )
 
-DEFAULT_EXPERIMENT_ID: Final = "0"
 DEFAULT_EXPERIMENT_NAME: Final = "Default"
-EXPERIMENT_PREFIX: Final = "mlflow:experiment:"
-"""The prefix of the external id of an experiment with a given MLflow id."""
 
-MODEL_PREFIX: Final = "mlflow:"
-"""The prefix of the external id of a logged model."""
-
-PROXY: Final = "mlflow-artifacts:/"
-
-DELETED_TIME: Final = DELETED_PROPERTY
-END_TIME: Final = "mlflow.end_time"
-"""0 means none. Without it, the end time of a run that has ended is its update time."""
-SCHEDULED: Final = "mlflow.scheduled"
 RUN_NAME: Final = "mlflow.run_name"
 """The name of a run that an earlier release imported without one, because its type has unique names."""
-ARTIFACT_URI: Final = "mlflow.artifact_uri"
-"""The artifact URI of a run or the artifact location of an experiment."""
-
-ACTIVE_FILTER: Final = f"custom.{DELETED_TIME} IS NULL"
-DELETED_FILTER: Final = f"custom.{DELETED_TIME} IS NOT NULL"
-"""Filters for the native ``find``."""
-
 RUN_NAME_TAG: Final = "mlflow.runName"
 PARENT_TAG: Final = "mlflow.parentRunId"
 CONTEXT_TAG: Final = "mlflow.data.context"
@@ -82,28 +73,10 @@ STATES: Final[Mapping[Status, str]] = {
 }
 _STATUSES: Final[Mapping[str, Status]] = {COMPLETE: "FINISHED", FAILED: "FAILED", CANCELED: "KILLED"}
 
-_RUN_ID: Final = re.compile(r"(?!0{16})[0-9a-f]{32}")
-_PADDED_ID: Final = re.compile(r"0{16}[0-7][0-9a-f]{15}")
-# Leading zeros mark an identifier, such as a postal code, and not a number.
-_NUMBER: Final = re.compile(r"[+-]?(?:(?:0|[1-9][0-9]*)(\.[0-9]*)?|(\.[0-9]+))([eE][+-]?[0-9]{1,3})?")
-NUMBER_CHARACTERS_MAX: Final = 64
-
-
-def is_deleted(found: Object) -> bool:
-    """Return True if a run or an experiment is soft-deleted."""
-    return DELETED_TIME in found.custom
-
-
-def experiment_id_of(experiment: Context) -> str:
-    """Return MLflow's id of an experiment."""
-    external = experiment.external_id or ""
-    given = external.removeprefix(EXPERIMENT_PREFIX)
-    return given if given != external and given.isascii() and given.isdecimal() else str(experiment.id)
-
 
 def artifact_location_of(experiment: Context, directory: str = "") -> str:
     """Return the location under which the new runs of an experiment keep their files; by default in ``directory``."""
-    return _text(experiment.custom.get(ARTIFACT_URI)) or PROXY + directory + experiment_id_of(experiment)
+    return _text(experiment.custom.get(ARTIFACT_URI)) or PROXY + directory + mlflow_experiment_id(experiment)
 
 
 def artifact_uri_in(experiment: Context, path: str, directory: str = "") -> str:
@@ -115,7 +88,7 @@ def artifact_uri_in(experiment: Context, path: str, directory: str = "") -> str:
 def to_experiment(experiment: Context, tags: dict[str, str]) -> Experiment:
     """Return MLflow's view of an experiment."""
     return Experiment(
-        experiment_id=experiment_id_of(experiment),
+        experiment_id=mlflow_experiment_id(experiment),
         name=experiment.name or "",
         artifact_location=artifact_location_of(experiment),
         lifecycle_stage=DELETED if is_deleted(experiment) else ACTIVE,
@@ -132,7 +105,7 @@ def experiment_fields(experiment: Experiment) -> dict[str, Any]:
     if experiment.artifact_location not in {"", PROXY + given}:
         custom[ARTIFACT_URI] = experiment.artifact_location
     if experiment.lifecycle_stage == DELETED:
-        custom[DELETED_TIME] = experiment.last_update_time
+        custom[DELETED_PROPERTY] = experiment.last_update_time
     return {
         "name": experiment.name,
         "external_id": EXPERIMENT_PREFIX + given if given else None,
@@ -142,42 +115,14 @@ def experiment_fields(experiment: Experiment) -> dict[str, Any]:
     }
 
 
-def run_id_of(run: Execution) -> str:
-    """Return MLflow's id of a run."""
-    return run.external_id if run.external_id and is_external_run_id(run.external_id) else f"{run.id:032x}"
-
-
-def is_external_run_id(run_id: str) -> bool:
-    """Return True if a run id is stored as an external id."""
-    return _RUN_ID.fullmatch(run_id) is not None
-
-
-def padded_native_id(run_id: str) -> int | None:
-    """Return the native id that a run id spells, or None."""
-    return int(run_id, 16) if _PADDED_ID.fullmatch(run_id) else None
-
-
-def default_artifact_uri(experiment_id: str, run_id: str) -> str:
-    """Return the artifact URI of a run that does not store one."""
-    return f"{PROXY}{experiment_id}/{run_id}/artifacts"
-
-
 def status_of(run: Execution) -> Status:
     """Return MLflow's status of a run."""
     return _STATUSES.get(run.state) or ("SCHEDULED" if SCHEDULED in run.custom else "RUNNING")
 
 
-def end_time_of(run: Execution) -> int | None:
-    """Return the end time of a run. It is unknown if the run's process died."""
-    stored = run.custom.get(END_TIME)
-    if isinstance(stored, int):
-        return stored or None
-    return None if run.state == RUNNING or run.error == LEASE_ENDED else run.update_time_ms or None
-
-
 def to_run_info(run: Execution, experiment_id: str) -> RunInfo:
     """Return MLflow's attributes of a run."""
-    run_id = run_id_of(run)
+    run_id = mlflow_run_id(run)
     return RunInfo(
         run_id=run_id,
         run_uuid=run_id,
@@ -187,7 +132,7 @@ def to_run_info(run: Execution, experiment_id: str) -> RunInfo:
         status=status_of(run),
         start_time=run.create_time_ms,
         end_time=end_time_of(run),
-        artifact_uri=_text(run.custom.get(ARTIFACT_URI)) or default_artifact_uri(experiment_id, run_id),
+        artifact_uri=artifact_uri_of(run, experiment_id),
         lifecycle_stage=DELETED if is_deleted(run) else ACTIVE,
     )
 
@@ -207,7 +152,7 @@ def run_fields(info: RunInfo, deleted_time: int = 0) -> dict[str, Any]:
     if info.artifact_uri != default_artifact_uri(info.experiment_id, info.run_id):
         custom[ARTIFACT_URI] = info.artifact_uri
     if info.lifecycle_stage == DELETED:
-        custom[DELETED_TIME] = deleted_time
+        custom[DELETED_PROPERTY] = deleted_time
     return {
         "name": info.run_name or None,
         "external_id": info.run_id,
@@ -268,28 +213,6 @@ def output_step(role: str) -> int:
     """Return the step of an output edge: the inverse of `output_role`."""
     match = re.fullmatch(r"model at step (-?[0-9]{1,19})", role)
     return int(match.group(1)) if match else 0
-
-
-def parse_param(text: str) -> bool | int | float | str:
-    """Return the native value of a parameter: the number or boolean that it spells, or else the text."""
-    if text in {"True", "False"}:
-        return text == "True"
-    match = _NUMBER.fullmatch(text) if len(text) <= NUMBER_CHARACTERS_MAX else None
-    if match is None:
-        return text
-    if not any(match.groups()):
-        return int(text) if abs(int(text)) < 1 << 63 else text
-    return float(text) if math.isfinite(float(text)) else text
-
-
-def spelling_of(text: str) -> str | None:
-    """Return the value of a parameter's `SPELLING` tag, or None if it needs none."""
-    return None if str(parse_param(text)) == text else text
-
-
-def format_param(value: Any, spelling: str | None = None) -> str:
-    """Return the text of a native parameter. A spelling is ignored once the native API has changed the value."""
-    return spelling if spelling is not None and str(parse_param(spelling)) == str(value) else str(value)
 
 
 def _text(value: object) -> str:

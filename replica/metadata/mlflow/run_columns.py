@@ -13,17 +13,20 @@ from typing import Any, Final
 from replica.client.ranges import PAGE_KEYS_MAX
 from replica.kv.operations import prefix_end
 from replica.metadata.backend import Backend
-from replica.metadata.metrics.summaries import statistic_index
+from replica.metadata.identifiers import mlflow_run_id
+from replica.metadata.metrics.summaries import latest_points, statistic_index
 from replica.metadata.mlflow import mapping
 from replica.metadata.mlflow.entities import Run
-from replica.metadata.mlflow.filters import ATTRIBUTE, Field
+from replica.metadata.mlflow.filters import ATTRIBUTE
 from replica.metadata.mlflow.mapping import PARENT_TAG, RUN_NAME_TAG, SPELLING
-from replica.metadata.mlflow.points import latest_points
 from replica.metadata.mlflow.run_cache import Row, RunCache
 from replica.metadata.model import LOGGED_MODEL_TYPE, Artifact, Execution
 from replica.metadata.objects.params import decode_param
+from replica.metadata.objects.spellings import format_param
 from replica.metadata.objects.tags import decode_tag
-from replica.metadata.storage.keys import INDEXED_BYTES_MAX, EdgeCode, decode_number, trailing_id, type_number
+from replica.metadata.query.syntax import Field
+from replica.metadata.storage.index_keys import entry_owner, entry_value
+from replica.metadata.storage.keys import EdgeCode, trailing_id, type_number
 
 INDEX_SCAN_MIN: Final = 1000
 """From this many missing values on, the index is scanned."""
@@ -98,22 +101,22 @@ class ColumnLoader:
         """Fill in the values that the index determines, unless it is much larger than the number of runs."""
         metric = field.entity == "metric"
         name = statistic_index("last", field.key) if metric else f"tag:{field.key}"
-        entries: dict[int, bytes | None] = {}
+        entries: dict[int, float | str | None] = {}
         for number in set(map(type_number, ids)):
             prefix = self._keys.value_index(number, name)
             pages = self._db.scan(prefix, prefix_end(prefix), self._cache.revision, keys_only=True, page=PAGE_KEYS_MAX)
             async for page in pages:
                 for item in page:
-                    identity = int(item.key[-32:-16], 16)
+                    identity = entry_owner(item.key)
                     # With several writers, only the summaries say which value is the latest.
-                    entries[identity] = None if identity in entries else item.key[len(prefix) + 1 : -32]
+                    entries[identity] = None if identity in entries else entry_value(prefix, item.key)
                 if len(entries) > KEYS_PER_READ * len(ids):
                     return
         if metric:  # the index lags behind a tail
             entries |= dict.fromkeys(await self._backend.summaries.tails.owners(self._cache.revision))
         for identity, value in entries.items():
-            if value is not None and (metric or len(value) <= INDEXED_BYTES_MAX):
-                column.setdefault(identity, decode_number(value) if metric else value[:-1].decode())
+            if value is not None:
+                column.setdefault(identity, value)
         if metric or field.key != PARENT_TAG:  # a native run has only the edge
             column.update((each, UNINDEXED if metric else None) for each in ids if each not in entries)
 
@@ -147,7 +150,7 @@ class ColumnLoader:
         )
         spellings.update(zip(missing, map(decode_tag, tags), strict=True))
         return [
-            None if item is None else mapping.format_param(decode_param(item.value)[1], spellings[each])
+            None if item is None else format_param(decode_param(item.value)[1], spellings[each])
             for each, item in zip(ids, items, strict=True)
         ]
 
@@ -158,7 +161,7 @@ class ColumnLoader:
         )
         parents = {each: trailing_id(items[0].key) for each, items in zip(ids, edges, strict=True) if items}
         runs = await self._backend.reader.read_stored(set(parents.values()), revision)
-        run_ids = {each.id: mapping.run_id_of(each) for each in runs if isinstance(each, Execution)}
+        run_ids = {each.id: mlflow_run_id(each) for each in runs if isinstance(each, Execution)}
         return {each: run_ids[parent] for each, parent in parents.items()}
 
     async def _read_datasets(self, ids: Sequence[int]) -> list[list[dict[str, str | None]]]:

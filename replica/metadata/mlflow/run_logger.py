@@ -16,14 +16,16 @@ from weakref import WeakValueDictionary
 import msgspec
 
 from replica.metadata.backend import Backend
+from replica.metadata.identifiers import MODEL_PREFIX
+from replica.metadata.lifecycle.editing import ANCESTORS_MAX
+from replica.metadata.metrics.appender import Appender
 from replica.metadata.metrics.series import STEP_MAX
 from replica.metadata.mlflow import mapping
 from replica.metadata.mlflow.entities import DatasetInput, Metric, ModelInput, ModelOutput, Pair
 from replica.metadata.mlflow.errors import MlflowError, invalid, not_found
 from replica.metadata.mlflow.mapping import PARENT_TAG, RUN_NAME_TAG, SPELLING
 from replica.metadata.mlflow.models.logged import LoggedModelStore, to_series
-from replica.metadata.mlflow.points import PointLog, count_operations
-from replica.metadata.mlflow.runs import ANCESTORS_MAX, RunStore, validate_tag_names
+from replica.metadata.mlflow.runs import RunStore, validate_tag_names
 from replica.metadata.mlflow.tags import TRANSACTION_CHARACTERS, split_tags, write_tags
 from replica.metadata.mlflow.validation import (
     BATCH_ENTITIES_MAX,
@@ -40,11 +42,10 @@ from replica.metadata.mlflow.validation import (
 )
 from replica.metadata.model import DATASET_REFERENCE_TYPE, Artifact, EdgeKind, Execution, Point
 from replica.metadata.objects.params import decode_param, write_params
+from replica.metadata.objects.spellings import format_param, parse_param, spelling_of
 from replica.metadata.objects.tags import TAG_BYTES_MAX, decode_tag
 from replica.metadata.objects.writer import new_object
-from replica.metadata.storage.keys import LAYOUT_3
 from replica.metadata.storage.transaction import OPERATIONS_MAX, TransactionBuilder
-from replica.metadata.tracking.lifecycle import define_built_in
 
 MODEL_HISTORY_TAG: Final = "mlflow.log-model.history"
 MODEL_FIELDS: Final = ("run_id", "artifact_path", "utc_time_created", "flavors")
@@ -68,13 +69,13 @@ class _Batch(msgspec.Struct, frozen=True):
     """The points that name a logged model, by its id."""
     tags: dict[str, str]
 
-    def fits_transaction(self, layout: int) -> bool:
+    def fits_transaction(self, appender: Appender) -> bool:
         """Return True if one transaction can hold the batch, whatever is stored."""
         operations = (
             RUN_OPERATIONS
-            + sum(6 if mapping.spelling_of(text) else 2 for text in self.params.values())
-            + count_operations(self.points, layout)
-            + sum(2 + count_operations(to_series(metrics, "", ""), layout) for metrics in self.model_metrics.values())
+            + sum(6 if spelling_of(text) else 2 for text in self.params.values())
+            + appender.count_operations(self.points)
+            + sum(2 + appender.count_operations(to_series(metrics, "", "")) for metrics in self.model_metrics.values())
             + 4 * len(self.tags)
             + (ANCESTORS_MAX + RUN_OPERATIONS if PARENT_TAG in self.tags else 0)
         )
@@ -85,10 +86,10 @@ class _Batch(msgspec.Struct, frozen=True):
 class RunLogger:
     """Writes what a run logs."""
 
-    def __init__(self, backend: Backend, runs: RunStore, points: PointLog, models: LoggedModelStore) -> None:
+    def __init__(self, backend: Backend, runs: RunStore, models: LoggedModelStore) -> None:
         self._backend, self._db, self._keys = backend, backend.db, backend.keys
         self._runs = runs
-        self._points = points
+        self._appender = backend.appender
         self._models = models
         self._appending: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
@@ -110,24 +111,23 @@ class RunLogger:
             if metric.model_id:
                 batch.model_metrics.setdefault(metric.model_id, []).append(metric)
         await self._db.open_nearby()
-        layout = self._db.layout
         # Concurrent appends to one run would conflict on its cursor.
-        queued = points and layout >= LAYOUT_3
+        queued = points and self._appender.has_one_cursor
         async with self._appending.setdefault(run_id, asyncio.Lock()) if queued else nullcontext():
-            await (self._log_whole if batch.fits_transaction(layout) else self._log_in_parts)(run_id, batch)
+            await (self._log_whole if batch.fits_transaction(self._appender) else self._log_in_parts)(run_id, batch)
 
     async def _log_whole(self, run_id: str, batch: _Batch) -> None:
         def related(identity: int) -> list[bytes]:
             return [
                 *(self._keys.param(identity, name) for name in batch.params),
-                *self._points.summary_keys(identity, batch.points),
+                *self._appender.cursor_keys(identity, batch.points),
                 *(self._keys.tag(identity, name) for name in batch.tags),
             ]
 
         async def build(txn: TransactionBuilder) -> MlflowError | None:
             run = await self._runs.read_active(txn, run_id, related)
             await self._write_params(batch.params, txn, run)
-            await self._points.write(txn, run.id, batch.points)
+            await self._appender.write_distinct(txn, run.id, batch.points)
             try:
                 for model_id, metrics in batch.model_metrics.items():
                     await self._models.write_metrics(txn, model_id, run_id, metrics)
@@ -143,7 +143,9 @@ class RunLogger:
     async def _log_in_parts(self, run_id: str, batch: _Batch) -> None:
         if batch.params:
             await self.log_params(run_id, batch.params)
-        await self._points.append(lambda txn, related: self._runs.read_active(txn, run_id, related), batch.points)
+        await self._appender.append_distinct(
+            lambda txn, related: self._runs.read_active(txn, run_id, related), batch.points
+        )
         for model_id, metrics in batch.model_metrics.items():
             await self._models.log_metrics(model_id, run_id, metrics)
         if batch.tags:
@@ -165,14 +167,14 @@ class RunLogger:
 
     async def _write_params(self, params: Mapping[str, str], txn: TransactionBuilder, run: Execution) -> None:
         if new := await self._new_params(txn, run.id, params):
-            write_params(self._db, txn, run.id, {name: mapping.parse_param(new[name]) for name in new})
-            spellings = {SPELLING + name: text for name, text in new.items() if mapping.spelling_of(text)}
+            write_params(self._db, txn, run.id, {name: parse_param(new[name]) for name in new})
+            spellings = {SPELLING + name: text for name, text in new.items() if spelling_of(text)}
             await write_tags(self._backend, txn, run.id, spellings)
 
     async def _write_tags(self, tags: Mapping[str, str], txn: TransactionBuilder, run: Execution) -> None:
         stored = dict(tags)
         if (name := stored.pop(RUN_NAME_TAG, "")) and name != run.name:
-            await self._runs.write(txn, run, msgspec.structs.replace(run, name=name))
+            await self._backend.writer.replace(txn, run, msgspec.structs.replace(run, name=name))
         if PARENT_TAG in stored:
             await self._runs.write_parent(txn, run.id, stored[PARENT_TAG])
         await write_tags(self._backend, txn, run.id, stored)
@@ -213,7 +215,7 @@ class RunLogger:
         if models or not datasets:
             await self._link_models(run_id, "input", {model.model_id: "model" for model in models})
         for used in datasets:
-            await define_built_in(self._backend, DATASET_REFERENCE_TYPE)
+            await self._backend.types.define_built_in(DATASET_REFERENCE_TYPE)
             await self._link_dataset(run_id, used)
 
     async def log_outputs(self, run_id: str, models: Sequence[ModelOutput]) -> None:
@@ -238,7 +240,7 @@ class RunLogger:
                 new[name] = text
                 continue
             spelling = decode_tag(await txn.get(self._keys.tag(identity, SPELLING + name)))
-            if (old := mapping.format_param(decode_param(item.value)[1], spelling)) != text:
+            if (old := format_param(decode_param(item.value)[1], spelling)) != text:
                 raise invalid(
                     f"Changing param values is not allowed. Param with key={name!r} was already logged with "
                     f"value={old[:200]!r}, and the new value is {text[:200]!r}."
@@ -268,7 +270,7 @@ class RunLogger:
 
             async def write(txn: TransactionBuilder, run: Execution, batch: dict[str, str] = batch) -> None:
                 for model_id, role in batch.items():
-                    item = await txn.get(self._keys.external(mapping.MODEL_PREFIX + require("model_id", model_id)))
+                    item = await txn.get(self._keys.external(MODEL_PREFIX + require("model_id", model_id)))
                     if item is None or not model_id.startswith("m-"):
                         raise not_found(f"Logged model with ID {model_id[:80]!r} not found.")
                     ends = (int(item.value), run.id) if kind == "input" else (run.id, int(item.value))

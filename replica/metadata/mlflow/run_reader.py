@@ -8,7 +8,9 @@ from typing import Final, NamedTuple
 
 from replica.client import KeyValue
 from replica.metadata.backend import Backend
-from replica.metadata.metrics.summaries import WriterSummary
+from replica.metadata.identifiers import DEFAULT_EXPERIMENT_ID, MODEL_PREFIX, mlflow_experiment_id, mlflow_run_id
+from replica.metadata.lifecycle.states import is_unfinished
+from replica.metadata.metrics.summaries import WriterSummary, latest_points
 from replica.metadata.mlflow import mapping
 from replica.metadata.mlflow.entities import (
     DatasetInput,
@@ -23,7 +25,6 @@ from replica.metadata.mlflow.entities import (
     json_number,
 )
 from replica.metadata.mlflow.mapping import PARENT_TAG, RUN_NAME_TAG, SPELLING
-from replica.metadata.mlflow.points import latest_points
 from replica.metadata.mlflow.runs import RunStore, missing_run
 from replica.metadata.model import (
     EXPERIMENT,
@@ -34,9 +35,9 @@ from replica.metadata.model import (
     Execution,
 )
 from replica.metadata.objects.params import decode_param
+from replica.metadata.objects.spellings import format_param
 from replica.metadata.objects.tags import decode_tag_pair
 from replica.metadata.storage.keys import EdgeCode, trailing_id, type_number
-from replica.metadata.tracking.lifecycle import is_unfinished
 
 READ_RUNS: Final = 256
 """Runs that are read concurrently."""
@@ -104,7 +105,7 @@ class RunReader:
         """Return the code, the other end and the role of the edges that MLflow shows."""
         found = []
         for item in edges:
-            code = item.key[-18:-16]
+            code = self._db.keys.edge_code(item.key)
             if code in {EdgeCode.CONTEXTS, EdgeCode.PARENT_RUN, EdgeCode.INPUTS, EdgeCode.OUTPUTS}:
                 other = trailing_id(item.key)
                 # A run may have many files, which need not be read.
@@ -130,11 +131,11 @@ def _assemble(
     for code, other, role in links:
         match neighbours[other]:
             case Context() as context if context.type == EXPERIMENT:
-                experiment_id = experiment_id or mapping.experiment_id_of(context)
+                experiment_id = experiment_id or mlflow_experiment_id(context)
             case Execution() as parent:
-                tags.setdefault(PARENT_TAG, mapping.run_id_of(parent))
+                tags.setdefault(PARENT_TAG, mlflow_run_id(parent))
             case Artifact() as model if model.type == LOGGED_MODEL_TYPE:
-                model_id = (model.external_id or "").removeprefix(mapping.MODEL_PREFIX)
+                model_id = (model.external_id or "").removeprefix(MODEL_PREFIX)
                 if code == EdgeCode.OUTPUTS:
                     outputs.model_outputs.append(ModelOutput(model_id, mapping.output_step(role)))
                 else:
@@ -149,9 +150,9 @@ def _assemble(
             for name, point in latest_points(summaries).items()
         ],
         [
-            Pair(name, mapping.format_param(value, tags.get(SPELLING + name)))
+            Pair(name, format_param(value, tags.get(SPELLING + name)))
             for name, value in [decode_param(item.value) for item in params]
         ],
         [Pair(name, value) for name, value in tags.items() if not name.startswith(SPELLING)],
     )
-    return Run(mapping.to_run_info(run, experiment_id or mapping.DEFAULT_EXPERIMENT_ID), data, inputs, outputs)
+    return Run(mapping.to_run_info(run, experiment_id or DEFAULT_EXPERIMENT_ID), data, inputs, outputs)

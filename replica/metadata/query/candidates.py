@@ -15,12 +15,14 @@ from replica.metadata.objects.params import read_params
 from replica.metadata.objects.reader import ObjectReader
 from replica.metadata.objects.tags import TagStore
 from replica.metadata.objects.types import TypeCatalog
-from replica.metadata.query.filters import Comparison, evaluate
-from replica.metadata.query.indexes import Index, IndexSelector
+from replica.metadata.query.evaluator import compile_filter
+from replica.metadata.query.indexes import IndexSelector
 from replica.metadata.query.plan import NO_RELATED_DATA, QueryPlan, RelatedData, field_getter
+from replica.metadata.query.syntax import Condition
 from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import EdgeCode, hexadecimal, type_number
+from replica.metadata.storage.index_keys import Index
+from replica.metadata.storage.keys import EdgeCode, id_range, type_number
 
 CANDIDATE_BATCH: Final = 512
 """Candidates that are read and filtered at once."""
@@ -76,7 +78,7 @@ class CandidateScanner:
             low, high = lowest << SERIAL_BITS, (highest + 1) << SERIAL_BITS
             if begin is not None:
                 low, high = (low, min(high, begin + 1)) if backwards else (max(low, begin), high)
-            return prefix + hexadecimal(low), prefix + hexadecimal(max(low, high))
+            return id_range(prefix, low, max(low, high))
 
         async def read_listed(
             first: bytes, last: bytes, index: Index = MEMBER_INDEX, skipped: Iterable[int] = ()
@@ -140,11 +142,11 @@ class CandidateScanner:
                     async for page in self._db.scan(first, last, revision, page=page_keys, reverse=backwards):
                         yield [decode_object(item) for item in page]
 
-    async def resolve_lookup(self, each: Comparison, plan: QueryPlan) -> tuple[set[int], set[int]]:
+    async def resolve_lookup(self, each: Condition, plan: QueryPlan) -> tuple[set[int], set[int]]:
         """Return the ids of a direct lookup's candidates, or of the contexts whose members they are."""
-        values = each.value if each.relation == "IN" else (each.value,)
+        values = each.constants
         numbers = {value for value in values if isinstance(value, int) and 0 < value < 1 << 63}
-        match each.field.name:
+        match each.field.key:
             case "id":
                 return numbers, set()
             case "name":
@@ -178,8 +180,9 @@ class CandidateScanner:
             most_match = plan.residual is None or plan.possible is not None
             every = bool(metrics) and plan.every_metric and most_match
             summaries = await self._summaries.summaries_at(ids, None if every else metrics, revision) if metrics else {}
-            tags = await self._tags.tags_at(ids, revision) if tagged else {}
             params = await read_params(self._db, ids, revision, named) if named else {}
+            owners = ids if tagged else plan.needing_spellings(params)
+            tags = await self._tags.tags_at(owners, revision) if owners else {}
             for each in ids:
                 plan.related[each] = RelatedData(
                     contexts.get(each, ()), summaries.get(each, {}), tags.get(each, {}), every, params.get(each, {})
@@ -204,8 +207,7 @@ class CandidateScanner:
 
 def _matching(plan: QueryPlan, found: Sequence[AnyObject | None]) -> list[AnyObject]:
     """Return the objects that match; their related data must have been read."""
+    test, related = compile_filter(plan.residual), plan.related
     return [
-        each
-        for each in found
-        if each is not None and evaluate(plan.residual, field_getter(each, plan.related.get(each.id, NO_RELATED_DATA)))
+        each for each in found if each is not None and test(field_getter(each, related.get(each.id, NO_RELATED_DATA)))
     ]

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Collection, Iterable
+from collections.abc import AsyncIterator, Collection
 from typing import Final
-
-import msgspec
 
 from replica.client import KeyValue
 from replica.client.ranges import PAGE_KEYS_MAX
@@ -14,27 +12,17 @@ from replica.kv.operations import prefix_end
 from replica.metadata.metrics.summaries import INDEXED_STATISTICS, statistic_index
 from replica.metadata.model import TypeDef
 from replica.metadata.query.bounds import derive_bounds, estimate_selectivity, ids_within, indexes_in
-from replica.metadata.query.filters import Field, Node, required_comparisons
-from replica.metadata.query.index_cache import CachedIndex, IndexCache, parse_hex_column
+from replica.metadata.query.index_cache import CachedIndex, IndexCache
 from replica.metadata.query.plan import QueryPlan, index_covers, index_range
 from replica.metadata.query.range_cache import Pairs
+from replica.metadata.query.syntax import Field, Node, required_conditions
 from replica.metadata.storage.database import Database
+from replica.metadata.storage.index_keys import Index, parse_numbers
 
 SELECTIVITY_MAX: Final = 0.5
 """A filter that matches a larger fraction is evaluated on the objects, since few reads are wasted."""
 
-NUMERIC: Final = frozenset({"int", "float"})
-
-
-class Index(msgspec.Struct, frozen=True):
-    """An index's key prefix, and the length of the key suffix after the value: an id, and possibly a writer."""
-
-    begin: bytes
-    suffix_bytes: int
-
-    def ids(self, page: Iterable[KeyValue]) -> list[int]:
-        """Return the object id of each key."""
-        return [int(item.key[-self.suffix_bytes :][:16], 16) for item in page]
+NUMERIC_TYPES: Final = frozenset({"int", "float"})
 
 
 class IndexSelector:
@@ -47,25 +35,25 @@ class IndexSelector:
 
     def index_of(self, typedef: TypeDef, field: Field) -> Index | None:
         """Return the index of a field, or None."""
-        if field.of == "tags":
-            return Index(self._keys.value_index(typedef.number, f"tag:{field.name}"), 32)
-        if field.of == "metrics":
+        if field.entity == "tags":
+            return Index(self._keys.value_index(typedef.number, f"tag:{field.key}"), 32)
+        if field.entity == "metrics":
             if field.part not in INDEXED_STATISTICS:
                 return None
-            return Index(self._keys.value_index(typedef.number, statistic_index(field.part, field.name)), 32)
-        if field.name not in typedef.index or not index_covers(typedef, field):
+            return Index(self._keys.value_index(typedef.number, statistic_index(field.part, field.key)), 32)
+        if field.key not in typedef.index or not index_covers(typedef, field):
             return None
-        return Index(self._keys.index(typedef.number, field.name), 16)
+        return Index(self._keys.index(typedef.number, field.key), 16)
 
     def best_range(self, typedef: TypeDef, node: Node | None) -> tuple[Index, bytes, bytes] | None:
         """Return the most selective index with a key range that holds all matches, or None if no index helps."""
         found: dict[Index, tuple[int, bytes, bytes]] = {}
-        for each in required_comparisons(node):
+        for each in required_conditions(node):
             index = self.index_of(typedef, each.field)
-            ends = None if index is None else index_range(index.begin, each)
+            ends = None if index is None else index_range(index, each)
             if index is None or ends is None:
                 continue
-            rank = {"=": 0, "LIKE": 1}.get(each.relation, 3)
+            rank = {"=": 0, "LIKE": 1}.get(each.operator, 3)
             if index in found:
                 # Two comparisons of one field bound it on both sides.
                 before, first, last = found[index]
@@ -101,12 +89,14 @@ class IndexSelector:
 
     def numeric_index(self, typedef: TypeDef, field: Field) -> Index | None:
         """Return the index of a numeric field, or None."""
-        numeric = field.of == "metrics" or (field.of == "properties" and typedef.properties.get(field.name) in NUMERIC)
+        numeric = field.entity == "metrics" or (
+            field.entity == "properties" and typedef.properties.get(field.key) in NUMERIC_TYPES
+        )
         return self.index_of(typedef, field) if numeric else None
 
     async def cached_index(self, index: Index, revision: int) -> CachedIndex | None:
         """Return the cached copy of a numeric index, or None if it is not loaded yet."""
-        first = index.begin + b"n"
+        first = index.numbers
         last = prefix_end(first)
 
         def pages() -> AsyncIterator[list[KeyValue]]:
@@ -117,7 +107,7 @@ class IndexSelector:
             scan = self._db.scan(first, last, until, keys_only=True, page=PAGE_KEYS_MAX, changed_since=since)
             async for items in scan:
                 page = [item for item in items if item.mod_revision > since]  # older replicas return all keys
-                found += zip(parse_hex_column(page, len(first)), parse_hex_column(page, len(first) + 16), strict=True)
+                found += zip(*parse_numbers(first, page), strict=True)
             return found
 
         return await self.cache.get(self._cache_owner, first, revision, changes, pages)

@@ -22,6 +22,7 @@ from replica.metadata.model import (
     DELETED_PROPERTY,
     EXPERIMENT,
     LOGGED_MODEL_TYPE,
+    MODEL_TYPE,
     RUNNING,
     AnyObject,
     Artifact,
@@ -35,11 +36,11 @@ from replica.metadata.space.collector import GROUPS_IN_FLIGHT, FileCollector, Po
 from replica.metadata.space.deleter import default_policy, validate_retention
 from replica.metadata.space.executor import PlanExecutor, Selector
 from replica.metadata.space.garbage import Garbage
-from replica.metadata.space.planner import MODEL_TYPE, Scope
+from replica.metadata.space.planner import Scope
 from replica.metadata.space.reports import Deletion, Progress, ignore_progress
 from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.database import reclaiming
-from replica.metadata.storage.file_paths import GROUP_BYTES, STORE_ID, STORES, parse_path
+from replica.metadata.storage.file_paths import STORE_ID, STORES, parse_path
 from replica.metadata.storage.keys import EdgeCode
 
 GRACE_S: Final = 7 * 86_400.0
@@ -129,7 +130,7 @@ class GarbageCollector:
         self, policy: Policy, expired_ms: int | None, report: Deletion, progress: Progress
     ) -> None:
         """Delete the traces that have expired or lost their experiment, and remove the files that no trace names."""
-        from replica.metadata.traces.retention import TraceDeleter
+        from replica.metadata.space.traces import TraceDeleter
         from replica.metadata.traces.store import open_traces
 
         traces = await open_traces(self._backend, policy.roots[0], policy.storage_options)
@@ -156,10 +157,10 @@ class GarbageCollector:
         async for obj in self._objects(lambda typedef: typedef.kind == "execution" or typedef.name in names, revision):
             if (deleted_ms := _deleted_ms(obj)) is None:
                 continue
-            if policy.before_ms is None or deleted_ms <= policy.before_ms:
-                due.append(obj.id)
-            else:
+            if policy.before_ms is not None and deleted_ms > policy.before_ms:
                 report.kept[obj.id] = f"{obj.label} was marked as deleted within the grace period"
+            else:
+                due.append(obj.id)
         return due
 
     async def _superseded(self, keep: int, pattern: str | None, revision: int) -> list[int]:
@@ -186,7 +187,7 @@ class GarbageCollector:
             if reference := reference_of(artifact):
                 survey.references.setdefault(reference.group, {})[artifact.id] = reference.path
             if path := path_of(artifact):
-                needed.add(self._backend.files.registration_key(path))
+                needed.add(keys.registration(path))
         for run in await self._backend.reader.objects_at(await db.read_ids(keys.running, revision), revision):
             if isinstance(run, Execution) and run.state == RUNNING:
                 survey.live_runs |= {str(run.id), run.external_id or f"{run.id:032x}"}
@@ -194,12 +195,12 @@ class GarbageCollector:
         groups = set(survey.unregistered)
         for prefix in (keys.registrations, keys.releases):
             async for page in db.scan_prefix(prefix, revision, keys_only=True):
-                groups.update(item.key[len(prefix) :][:GROUP_BYTES] for item in page if item.key not in needed)
+                groups.update(keys.file_group(item.key) for item in page if item.key not in needed)
         return survey, groups
 
     async def _list_uploads(self, policy: Policy, report: Deletion) -> dict[bytes, Garbage]:
         """Return every upload in this store's directories of the roots, as it would be if it were unregistered."""
-        from replica.metadata.space.file_storage import StoredDirectory
+        from replica.metadata.storage.file_storage import StoredDirectory
 
         uploads: dict[bytes, Garbage] = {}
         for store in filter(None, (await self._backend.files.identity.read(), *policy.adopt)):

@@ -33,6 +33,7 @@ from replica.metadata.storage.reads import ReadSet, read_keys, read_snapshot
 OPERATIONS_MAX: Final = TRANSACTION_OPERATIONS_MAX
 """Maximum number of conditions and writes in one transaction."""
 
+Write = Put | Delete | Add
 Missing = Callable[[], NotCommitted]
 Taken = Callable[[KeyValue | None], NotCommitted]
 
@@ -61,10 +62,16 @@ class TransactionBuilder:
         self.read_set = ReadSet()
         self.touched: dict[int, None] = {}
         """The objects that it creates or changes, for the audit record."""
+        self.promoted: dict[str, None] = {}
+        """The aliases and stages that it moves, for the audit record."""
+        self.action = ""
+        """The action in the audit record."""
         self.created: set[int] = set()
         """The objects that it creates."""
+        self.warnings: list[str] = []
+        """Logged if it commits."""
         self._conditions: dict[Condition, None] = {}
-        self._writes: dict[bytes, Put | Delete | Add] = {}
+        self._writes: dict[bytes, Write] = {}
         self._deleted_ranges: list[DeleteRange] = []
         self._read_cache: dict[bytes, KeyValue | None] = {}
 
@@ -106,9 +113,12 @@ class TransactionBuilder:
         if not self.revision:
             await self.prefetch((prefix,))  # chooses the revision
         items = await self._store.range(prefix, revision=self.revision).all()
-        first, last = prefix, prefix_end(prefix)
-        self._conditions[Unchanged(first, last, self.revision)] = None
+        self.require_prefix_unchanged(prefix)
         return items
+
+    def require_prefix_unchanged(self, prefix: bytes) -> None:
+        """Require that no key with a prefix is written after this attempt's revision, which must have been chosen."""
+        self._conditions[Unchanged(prefix, prefix_end(prefix), self.revision)] = None
 
     def require_unchanged(self, key: bytes, revision: int) -> None:
         """Require that a key was last modified at ``revision``, or for 0 that it is absent."""
@@ -142,6 +152,9 @@ class TransactionBuilder:
     def put(self, key: bytes, value: bytes = b"", *, lease: int = 0) -> None:
         self._writes[key] = Put(key, value, lease)
 
+    def extend(self, writes: Iterable[Write]) -> None:
+        self._writes.update((write.key, write) for write in writes)
+
     def add(self, key: bytes, delta: int) -> None:
         self._writes[key] = Add(key, delta)
 
@@ -149,7 +162,10 @@ class TransactionBuilder:
         self._writes[key] = Delete(key)
 
     def delete_prefix(self, prefix: bytes) -> None:
-        self._deleted_ranges.append(DeleteRange(prefix, prefix_end(prefix)))
+        self.delete_range(prefix, prefix_end(prefix))
+
+    def delete_range(self, first: bytes, last: bytes) -> None:
+        self._deleted_ranges.append(DeleteRange(first, last))
 
     def writes_under(self, prefix: bytes) -> list[Put | Delete]:
         """Return the puts and deletions of the keys with a prefix."""

@@ -1,4 +1,4 @@
-"""Independent tasks: processes with a rank other than 0 whose key no rank 0 uses, as in a sweep under ``srun``.
+"""Independent tasks: ranks other than 0 whose rank 0 never comes, as in a sweep under ``srun``.
 
 While such a task runs, it looks like a rank whose rank 0 is slow, so it spools. Once it has ended, its attempt is
 started on its behalf, and its spool joins that attempt like any rank's.
@@ -6,68 +6,57 @@ started on its behalf, and its spool joins that attempt like any rank's.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
-from replica.client.errors import Indefinite, SynodError, Unavailable
 from replica.metadata.backend import Backend
 from replica.metadata.errors import RunLost
+from replica.metadata.lifecycle.attempts import AttemptStarter, find_run, read_attempts
+from replica.metadata.lifecycle.creation import prepare_run
+from replica.metadata.lifecycle.records import Header
+from replica.metadata.lifecycle.states import end_run, read_owned_run, require_owned_run
+from replica.metadata.model import RUNNING, Execution
 from replica.metadata.objects.params import batches, write_params
 from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.tracking.attempts import AttemptStarter, find_run, read_attempts
-from replica.metadata.tracking.lifecycle import built_in_types, define_built_in, end_run, prepare_run, require_owned_run
-from replica.metadata.tracking.records import Header
-from replica.metadata.tracking.recovery import SpooledRun, spooled_runs, upload_run
-from replica.metadata.tracking.settings import logger
+from replica.metadata.tracking import ranks
+from replica.metadata.tracking.launch import same_launch
+from replica.metadata.tracking.recorder import SIGNAL_TAG
 
 
-async def upload_independent(
-    backend: Backend, spooled: SpooledRun, *, storage_options: Mapping[str, Any] | None = None
-) -> None:
-    """Like `upload_run`, but a rank that has not joined its run owns it, unless a rank 0 has ever done so."""
-    if spooled.status == "waiting" and spooled.header is not None:
-        try:
-            await _replay_attempt(backend, spooled.header)
-        except (Unavailable, Indefinite):
-            raise
-        except SynodError as error:
-            spooled.status = "failed"
-            spooled.problems.append(error.reason)
-    await upload_run(backend, spooled, storage_options=storage_options)
+def resumes_by_id(header: Header) -> bool:
+    """Return True if a process has asked for a run by its id, and has its rank only from the environment.
+
+    A rank 0 that does so needs the store at its start, so it cannot be waiting in a spool.
+    """
+    return header.attempt is not None and isinstance(header.attempt.run, int) and not header.attempt.launch.explicit
 
 
-async def upload_own_attempts(backend: Backend, own: Header, storage_options: Mapping[str, Any] | None) -> int:
-    """Upload the spools of a task that has just ended, oldest first. Returns the run's id, or 0 if its spool stays."""
-    identity = 0
-    with suppress(Unavailable, Indefinite, OSError):  # the worker has warned that its spool stays
-        for spooled in spooled_runs():
-            header = spooled.header
-            if header is not None and (header.url, header.prefix, header.ref) == (own.url, own.prefix, own.ref):
-                if header.attempt is None or not header.attempt.launch.rank:
-                    return 0
-                await upload_independent(backend, spooled, storage_options=storage_options)
-                if header.key == own.key and spooled.status == "uploaded":
-                    identity = spooled.id
-    if identity:
-        logger.warning("no rank 0 used this key, so the spool became run %s. Pass rank=0 to log it live", identity)
-    return identity
-
-
-async def _replay_attempt(backend: Backend, header: Header) -> None:
-    """Do what rank 0 would have done: start the attempt, and write its parameters and its result. Idempotent."""
+async def is_alone(backend: Backend, header: Header) -> bool:
+    """Return True for a rank that has not joined its run, and has no attempt to join or to wait for."""
     attempt = header.attempt
-    if header.id or header.begin is None or attempt is None or not attempt.launch.rank:
-        return
+    if header.id or attempt is None or not attempt.launch.rank:
+        return False
     run, revision = await find_run(backend, attempt.run)
-    for stored in [] if run is None else await read_attempts(backend, run.id, revision):
-        is_peer = stored.launch.name == attempt.launch.name and stored.launch.rank != attempt.launch.rank
-        if is_peer or not stored.launch.rank:
-            return
-    lease = await prepare_run(backend, None)
-    for name in built_in_types(header.begin):
-        await define_built_in(backend, name)
-    started = await AttemptStarter(backend, header, lease).start()
+    attempts = [] if run is None else await read_attempts(backend, run.id, revision)
+    for stored in attempts:
+        shares_launch = same_launch(attempt.launch, stored.launch) and stored.launch.rank != attempt.launch.rank
+        if isinstance(attempt.run, str):
+            if shares_launch or not stored.launch.rank:  # a key that a rank 0 has ever used is not a task's own
+                return False
+        elif shares_launch:
+            # Launches may look alike. A peer starts with this rank; a predecessor has first waited for rank 0.
+            margin_ms = 1000 * ranks.JOIN_TIMEOUT_S if stored.launch.rank else 0
+            is_live = stored is attempts[-1] and isinstance(run, Execution) and run.state == RUNNING
+            if attempt.launch.unique or is_live or stored.time_ms > attempt.time_ms - margin_ms:
+                return False
+    return True
+
+
+async def replay_attempt(backend: Backend, header: Header) -> None:
+    """Do what rank 0 would have done: start the attempt, and write its parameters, tags and result. Idempotent."""
+    attempt = header.attempt
+    assert attempt is not None
+    started = await AttemptStarter(backend, header, await prepare_run(backend, None)).start()
     with suppress(RunLost):  # a later attempt has resumed the run
         for batch in batches(attempt.params):
 
@@ -76,5 +65,8 @@ async def _replay_attempt(backend: Backend, header: Header) -> None:
                 write_params(backend.db, txn, started.id, batch)
 
             await backend.db.transact("log parameters", write)
+        await read_owned_run(backend, started)
+        await backend.tags.tag(started.id, {SIGNAL_TAG: None})
+        await backend.tags.tag(started.id, {} if header.begin is None else header.begin.tags)
         if attempt.end is not None:
             await end_run(backend, started.id, attempt.end.state, attempt.end.error, fence=started.turn)

@@ -7,14 +7,13 @@ in the attempt. If another process has claimed it, that attempt is an earlier on
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from typing import Final
 
 from replica.client.errors import Indefinite, Overloaded, StorageFull, Unavailable
 from replica.metadata.backend import Backend
 from replica.metadata.errors import InvalidValue, NotFound, resumed_elsewhere
-from replica.metadata.model import COMPLETE, RUNNING, Execution
-from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.tracking.attempts import (
+from replica.metadata.lifecycle.attempts import (
     KEY_TAG,
     StoredAttempt,
     bind_header,
@@ -22,8 +21,11 @@ from replica.metadata.tracking.attempts import (
     read_attempts,
     restarts_since,
 )
-from replica.metadata.tracking.records import Attempt, Header
-from replica.metadata.tracking.resume import already_complete
+from replica.metadata.lifecycle.records import Attempt, Header
+from replica.metadata.lifecycle.resume import already_complete
+from replica.metadata.model import COMPLETE, RUNNING, Execution
+from replica.metadata.storage.transaction import TransactionBuilder
+from replica.metadata.tracking.launch import same_launch
 from replica.metadata.tracking.settings import logger
 from replica.platforms import now
 
@@ -69,7 +71,7 @@ async def _wait_for_rank_0(backend: Backend, attempt: Attempt) -> bool:
         if not isinstance(run, Execution) or (run.state == COMPLETE and not attempt.reopen):
             return True  # `join_attempt` decides, and has the errors
         for latest in (await read_attempts(backend, run.id, revision))[-1:]:
-            is_current = latest.launch.name == attempt.launch.name and (attempt.launch.unique or run.state == RUNNING)
+            is_current = same_launch(attempt.launch, latest.launch) and (attempt.launch.unique or run.state == RUNNING)
             if not latest.launch.rank and (is_current or restarts_since(attempt.launch, latest.launch) < 0):
                 return True
         if now() >= deadline:
@@ -111,28 +113,34 @@ async def join_attempt(backend: Backend, header: Header, *, replay: bool = False
     rank = attempt.launch.rank
     not_started = AttemptNotStarted(
         f"rank 0 has not started the attempt of rank {rank}. If this process trains on its own, pass rank=0"
-        + ("; upload what it has logged with `synod md sync --independent`" if replay and header.begin else "")
     )
     run, _ = await find_run(backend, attempt.run)
     if run is None:
         raise not_started
     if not isinstance(run, Execution):
         raise InvalidValue(f"{run.label} is not an execution")
-    prefix = backend.keys.rank_claims(run.id, rank)
+    prefix, claim_key = backend.keys.rank_claims(run.id, rank), partial(backend.keys.rank_claim, run.id, rank)
 
     async def claim(txn: TransactionBuilder) -> StoredAttempt:
         await txn.require_object(backend.keys, run.id)
-        claims = {item.key[len(prefix) :].decode(): item.value.decode() for item in await txn.get_prefix(prefix)}
+        claims = {item.key: item.value.decode() for item in await txn.get_prefix(prefix)}
         attempts = await read_attempts(backend, run.id, txn.revision)
-        if own := next((stored for stored in attempts if claims.get(stored.key) == header.key), None):
-            return own
+        for stored in attempts:
+            if header.key == claims.get(claim_key(stored.key)) or (
+                header.key == stored.key and stored.fence is not None
+            ):
+                return stored
         candidates = attempts
         if not replay and not attempt.launch.unique:
             candidates = attempts[-1:] if run.state in {RUNNING, COMPLETE} else []
+            if run.state == COMPLETE and attempt.reopen:  # an earlier job step may have completed it
+                candidates = [stored for stored in candidates if stored.launch.name == attempt.launch.name]
         candidates = [stored for stored in candidates if replay or not stored.launch.rank]
-        chosen = _choose(attempt, [stored for stored in candidates if stored.key not in claims], replay=replay)
+        chosen = _choose(
+            attempt, [stored for stored in candidates if claim_key(stored.key) not in claims], replay=replay
+        )
         if chosen is not None and (chosen.fence is not None or replay):
-            txn.put(prefix + chosen.key.encode(), header.key.encode())
+            txn.put(claim_key(chosen.key), header.key.encode())
             return chosen
         if attempts and restarts_since(attempt.launch, attempts[-1].launch) < 0 and not replay:
             raise resumed_elsewhere(run.id)
@@ -143,7 +151,8 @@ async def join_attempt(backend: Backend, header: Header, *, replay: bool = False
 
 
 def _choose(attempt: Attempt, unclaimed: list[StoredAttempt], *, replay: bool) -> StoredAttempt | None:
-    same_launch = [stored for stored in unclaimed if stored.launch.name == attempt.launch.name]
+    matches = [stored for stored in unclaimed if same_launch(attempt.launch, stored.launch)]
+    matches = [stored for stored in matches if stored.launch.name == attempt.launch.name] or matches
     if replay:
-        return min(same_launch, key=lambda stored: abs(stored.time_ms - attempt.time_ms), default=None)
-    return same_launch[-1] if same_launch else None
+        return min(matches, key=lambda stored: abs(stored.time_ms - attempt.time_ms), default=None)
+    return matches[-1] if matches else None

@@ -9,51 +9,44 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
 
-from replica.client import Compare, KeyValue, Put
+from replica.client import KeyValue
 from replica.client.errors import InvalidArgument, SynodError
 from replica.client.transport.interface import is_starting
-from replica.kv.operations import Simple, Transacted, Transaction
 from replica.metadata.backend import Backend
 from replica.metadata.errors import AlreadyExists, NotFound, RunLost, UnitTooLarge, WrongState
-from replica.metadata.metrics.rows import pack_rows
-from replica.metadata.model import COMPLETE, FAILED, FILE_TYPE, RUN_TYPE, AnyObject, Artifact, Execution
+from replica.metadata.lifecycle.attempts import AttemptStarter
+from replica.metadata.lifecycle.creation import built_in_types, create_run, prepare_run
+from replica.metadata.lifecycle.outputs import Publication
+from replica.metadata.lifecycle.records import ERROR_CHARACTERS_MAX, End, Header
+from replica.metadata.lifecycle.states import (
+    require_owned_run,
+    run_keys,
+    write_result,
+)
+from replica.metadata.metrics.appender import WriterCursor
+from replica.metadata.model import COMPLETE, FAILED, FILE_TYPE, MODEL_TYPE, AnyObject, Artifact, Execution
 from replica.metadata.objects import staging
 from replica.metadata.objects.params import write_params
 from replica.metadata.objects.tags import decode_tag
-from replica.metadata.objects.writer import updated_object
 from replica.metadata.space.checkpoints import superseded
 from replica.metadata.space.deleter import default_policy, delete_selection
 from replica.metadata.space.planner import Scope
 from replica.metadata.space.reports import REASONS
 from replica.metadata.storage.codec import decode_object, encode
-from replica.metadata.storage.keys import LAYOUT_3, EdgeCode
-from replica.metadata.storage.reads import ReadSet
+from replica.metadata.storage.keys import EdgeCode
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.tracking import points
-from replica.metadata.tracking.attempts import AttemptStarter
 from replica.metadata.tracking.backfill import Backfill, plan_backfill
 from replica.metadata.tracking.file_uploader import FileRegistrar, FileUploader, waiting_files
 from replica.metadata.tracking.files import UnusableSource, UploadFailed, store_files
 from replica.metadata.tracking.heartbeat import Heartbeat
-from replica.metadata.tracking.lifecycle import (
-    built_in_types,
-    create_run,
-    define_built_in,
-    is_unfinished,
-    lease_ended,
-    prepare_run,
-    require_owned_run,
-    run_keys,
-    write_state,
-)
-from replica.metadata.tracking.outputs import Publication
 from replica.metadata.tracking.ranks import join_attempt
-from replica.metadata.tracking.records import Cursor, End, Header, Input, LoggedFile, Params, Points, Record, Tags
-from replica.metadata.tracking.registry import register_file
+from replica.metadata.tracking.records import Cursor, Input, LoggedFile, Params, Points, Record, Tags
 from replica.metadata.tracking.settings import LOCAL_ANSWER_TIMEOUT_S, LOCAL_URL, logger
 from replica.metadata.tracking.spool import Batch, Log
 from replica.platforms import now
@@ -63,7 +56,6 @@ R = TypeVar("R")
 PERMANENT_ERRORS: Final = (InvalidArgument, AlreadyExists, NotFound, UnitTooLarge, WrongState)
 """Errors that a retry of the same record would raise again."""
 
-ERROR_CHARACTERS_MAX: Final = 2000
 FILE_ERRORS_SHOWN: Final = 5
 TRANSFER_TICK_S: Final = 0.05
 
@@ -142,7 +134,7 @@ class Uploader:
         lease = await prepare_run(self.backend, None if heartbeat is None else heartbeat.grant)
         self._answered_at = now()
         for name in built_in_types(begin):  # in a new store, each takes a round
-            await define_built_in(self.backend, name)
+            await self.backend.types.define_built_in(name)
             self._answered_at = now()
         if self.header.attempt is not None:
             starter = AttemptStarter(self.backend, self.header, lease, self.note_answer)
@@ -244,7 +236,7 @@ class Uploader:
         self._positions[log.writer], self._answered_at = _position(item), now()
 
     async def _upload_points(self, log: Log, batch: Batch) -> None:
-        backend, keys, run = self.backend, self.backend.keys, self.header.id
+        backend, run = self.backend, self.header.id
         records = [points.with_absolute_step(each, self.header) for each in batch.records if isinstance(each, Points)]
         cursor, revision = self._positions[log.writer]
         total = sum(len(each.values) for each in records)
@@ -255,40 +247,20 @@ class Uploader:
                 f"{log.path} is incomplete: it lacks records that the store has partly committed. "
                 "Upload a complete copy of it, or delete it with synod md sync --discard"
             )
-        key = keys.cursor(run, log.writer)
-        as_rows, layout_revision = backend.db.layout >= LAYOUT_3, backend.db.layout_revision
-        for logged in (pack_rows if as_rows else points.split)(points.to_chunks(records, done)):
-            chunks = logged if self.backfill is None else await self.backfill.filter_points(logged)
-            count = sum(len(some) for _, some in chunks)
+        for logged in backend.appender.split(points.to_series(records, done)):
+            series = logged if self.backfill is None else await self.backfill.filter_points(logged)
             done += sum(len(some) for _, some in logged)
             after = Cursor(batch.segment, batch.offset, batch.end, done) if done < total else _cursor_after(batch)
-            writes: list[Simple]
-            if not chunks:
-                read_set, writes = ReadSet(), []
-            elif as_rows:
-                add, puts = await backend.points.rows.writes(run, log.writer, revision, [chunks])
-                read_set, writes = ReadSet(), [*([] if self.points else [backend.merger.count_tails]), add, *puts]
-            else:
-                read_set, writes = await points.writes_for(backend, run, log.writer, chunks)
-            self._answered_at = now()
-            conditions = (
-                *read_set.conditions,
-                Compare(key, "mod", "=", revision),
-                Compare(keys.object(run), "exists", "=", 1),
-                Compare(keys.fence(run), "mod", "=", self.header.turn),
-                Compare(keys.layout, "mod", "=", layout_revision),
-            )
-            response = await backend.db.store.execute(Transaction(conditions, (*writes, Put(key, encode(after))), ()))
-            assert isinstance(response, Transacted)
-            backend.db.observe(response.revision)
-            if not response.succeeded:
+            writer, response = WriterCursor(log.writer, revision, encode(after), is_new=not self.points), None
+            with suppress(NotFound):  # reported below, as the loss of the run
+                response = await backend.appender.commit(run, series, writer, self.header.turn, self.note_answer)
+            if response is None:
                 await require_owned_run(backend, TransactionBuilder(backend.db, reading=True), self.header)
-                backend.db.check_layout(await backend.db.get_key(keys.layout))
                 await self._reload(log)
                 return
             revision = response.revision
             self._positions[log.writer] = Position(after, revision)
-            self.points, self.progress_at = self.points + count, now()
+            self.points, self.progress_at = self.points + sum(len(some) for _, some in series), now()
             with backend.merger.reporting_progress(self._note_progress):
                 await backend.merger.after_upload(run, response)
             if not after.points:
@@ -388,8 +360,12 @@ class Uploader:
         backend, run = self.backend, self.header.id
         if isinstance(record, LoggedFile):
             stored = await self.store_copy(log, record)
-            await (backend.assets.version_type("model") if record.model else define_built_in(backend, FILE_TYPE))
-            return "log model" if record.model else "log artifact", lambda txn: register_file(backend, txn, run, stored)
+            await backend.types.define_built_in(MODEL_TYPE if record.model else FILE_TYPE)
+            backend.writer.add_root(stored.location)
+            fields = {name: getattr(stored, name) for name in ("uri", "digest", "external_id", "properties")}
+            fields["create_time_ms"] = 0 if self.backfill is None else self.backfill.create_time_ms
+            action, aliases = ("log model", stored.aliases) if stored.model else ("log artifact", None)
+            return action, lambda txn: backend.models.write_output(txn, run, stored.name, aliases, **fields)
 
         async def write(txn: TransactionBuilder) -> None:
             match record:
@@ -400,7 +376,7 @@ class Uploader:
                         before = decode_tag(await txn.get(backend.keys.tag(run, name)))
                         backend.tags.write_tag(txn, run, name, before, value)
                 case Input(ref, role):
-                    used = ref if isinstance(ref, int) else (await backend.assets.resolve(ref, at=txn.revision)).id
+                    used = ref if isinstance(ref, int) else (await backend.resolver.resolve(ref, at=txn.revision)).id
                     await backend.types.expect_kind(used, "artifact")
                     await backend.writer.link(txn, "input", used, run, role)
             txn.touched[run] = None
@@ -453,22 +429,8 @@ class Uploader:
         needs_lease = end.fenced or (heartbeat is not None and not heartbeat.may_reclaim)
 
         async def write(txn: TransactionBuilder) -> list[int]:
-            before = await require_owned_run(backend, txn, header)
-            if end.state == COMPLETE and needs_lease and is_unfinished(before):
-                await txn.require_present(backend.keys.run_markers(header.id)[1], lambda: lease_ended(header.id))
-            if not is_unfinished(before):
-                if end.state == COMPLETE:
-                    raise RunLost(f"execution {header.id} is {before.state}")
-                return []
-            typedef = await backend.types.type_in(txn, "execution", before.type)
-            changes = {"properties": end.properties, "custom": end.custom}
-            if header.attempt is not None and "duration_s" in end.properties and before.type == RUN_TYPE:
-                total_s = before.properties.get("duration_s", 0.0) + end.properties["duration_s"]
-                changes["properties"] = end.properties | {"duration_s": round(total_s, 3)}
-            after = updated_object(typedef, before, changes, state=end.state, error=end.error)
-            outputs = await publication.write(txn)
-            await write_state(backend, txn, before, after, end.time_ms)
-            return outputs
+            is_first = await write_result(backend, txn, header, end, needs_lease=needs_lease)
+            return await publication.write(txn) if is_first else []
 
         action = "complete execution" if end.state == COMPLETE else "end execution"
         await self._commit(log, batch, action, write, prefetch=[backend.keys.staging(header.id)] if end.outputs else [])

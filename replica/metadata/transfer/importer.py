@@ -16,11 +16,18 @@ from typing import Any, Final
 import msgspec
 
 from replica.client.errors import NotCommitted, TooLarge
+from replica.metadata.assets.promotion_log import StageMove
+from replica.metadata.assets.stages import NO_STAGE
 from replica.metadata.assets.versions import next_version
 from replica.metadata.errors import AliasMoved, AlreadyExists, InvalidValue, NotFound, WrongState
+from replica.metadata.metrics.columns import by_step
+from replica.metadata.metrics.points import validate_points
 from replica.metadata.model import (
     CANCELED,
     DRAFT,
+    MODEL_STAGE_TAG,
+    MODEL_TYPE,
+    PUBLISHED,
     PURGED,
     REGISTERED_MODEL_TYPE,
     RESERVED,
@@ -40,7 +47,6 @@ from replica.metadata.storage.codec import encode
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.traces.store import TraceStore, open_traces
-from replica.metadata.tracking.lifecycle import define_built_in
 from replica.metadata.tracking.recorder import validate_params
 from replica.metadata.transfer.conflicts import decide
 from replica.metadata.transfer.exporter import origin_of
@@ -231,9 +237,7 @@ class _Importer:
                 self.report.there[f"{record.kind}s"] += 1
         fresh = [self._in_own_asset(each) for each in batch if each.id not in known]
         for record in fresh:
-            await define_built_in(self._metadata.backend, record.type)
-            if record.asset:
-                await self._metadata.backend.assets.version_type(self._assets[record.asset])
+            await self._metadata.backend.types.define_built_in(record.type)
         try:
             if fresh:
                 await self._create_batch(fresh)
@@ -300,6 +304,7 @@ class _Importer:
         async def build(txn: TransactionBuilder) -> dict[str, int]:
             created: dict[str, int] = {}
             assets: dict[str, Asset] = {}
+            staged: dict[str, list[StageMove]] = {}
             if txn.reading:
                 await txn.prefetch(self._origin_key(record.id) for record in fresh)
             for record in fresh:
@@ -307,8 +312,14 @@ class _Importer:
                 earlier = await txn.get(origin_key) if txn.reading else None
                 taken = origin_key if earlier is None else metadata.keys.object(int(earlier.value))
                 await txn.require_absent(taken, _concurrent_import)
-                created[record.id] = await self._create(txn, record, serials[record.id], assets)
-                txn.put(origin_key, b"%d" % created[record.id])
+                new = await self._create(txn, record, serials[record.id], assets)
+                created[record.id] = new.id
+                txn.put(origin_key, b"%d" % new.id)
+                stage = dict(itertools.islice(record.tags.items(), _TAGS_WITH_OBJECT)).get(MODEL_STAGE_TAG)
+                if stage and isinstance(new, Artifact) and (new.type, new.state) == (MODEL_TYPE, PUBLISHED):
+                    staged.setdefault(record.asset, []).append(StageMove(new, NO_STAGE, stage))
+            for moves in staged.values():
+                await metadata.backend.promotion_log.record_stages(txn, moves)
             for asset in assets.values():
                 txn.put(metadata.keys.asset(asset.id), encode(msgspec.structs.replace(asset, revision=0)))
             return created
@@ -328,7 +339,7 @@ class _Importer:
 
     async def _create(
         self, txn: TransactionBuilder, record: ObjectRecord, serials: tuple[int, int], assets: dict[str, Asset]
-    ) -> int:
+    ) -> AnyObject:
         metadata = self._metadata
         typedef = await metadata.backend.types.type_in(txn, record.kind, record.type)
         name, more = record.name, dict[str, Any]()
@@ -367,7 +378,7 @@ class _Importer:
             metadata.backend.tags.write_tag(txn, created.id, tag, None, value)
         if isinstance(created, Artifact) and created.state == PURGED:
             txn.put(metadata.keys.tombstone(created.id))
-        return created.id
+        return created
 
     async def _ensure_model(self, txn: TransactionBuilder, name: str, serial: int, assets: dict[str, Asset]) -> None:
         with suppress(InvalidValue):  # an asset of another kind has the name, and the versions are renamed
@@ -436,13 +447,10 @@ class _Importer:
         try:
             if identity not in self._imported:
                 points = await self._missing(identity, record.metric, points)
-            # The last point of a step corrects the others, so commit those of one step in order.
-            while points:
-                first: dict[int, tuple[int, Any, int]] = {}
-                later = [each for each in points if first.setdefault(each[0], each) is not each]
-                await self._metadata.log_metrics(identity, {record.metric: list(first.values())})
-                self.report.added["points"] += len(first)
-                points = later
+            # The last point of a step corrects the others, so those of one step keep their order.
+            ordered = sorted(validate_points(record.metric, points), key=by_step)
+            await self._metadata.backend.appender.append(identity, [(record.metric, ordered)])
+            self.report.added["points"] += len(points)
         except InvalidValue as error:
             self.report.left_out[f"points: {error.reason}"] += len(points)
 

@@ -12,33 +12,35 @@ import msgspec
 
 from replica.metadata.backend import Backend
 from replica.metadata.errors import NotFound, WrongState
+from replica.metadata.identifiers import MODEL_PREFIX, mlflow_experiment_id
 from replica.metadata.mlflow.entities import Metric, Pair, json_number
 from replica.metadata.mlflow.errors import MlflowError, invalid, not_found
 from replica.metadata.mlflow.experiments import ExperimentStore, require_active
-from replica.metadata.mlflow.mapping import (
-    DELETED_TIME,
-    MODEL_PREFIX,
-    artifact_uri_in,
-    experiment_id_of,
-    is_deleted,
-    parse_param,
-    spelling_of,
-)
+from replica.metadata.mlflow.mapping import artifact_uri_in
 from replica.metadata.mlflow.models import mapping
 from replica.metadata.mlflow.models.entities import LoggedModel, LoggedModelData, LoggedModelInfo, ModelStatus
 from replica.metadata.mlflow.models.locations import Locations
 from replica.metadata.mlflow.models.mapping import LoggedDetails
 from replica.metadata.mlflow.models.tags import write_first_tags, write_other_tags
-from replica.metadata.mlflow.points import PointLog
 from replica.metadata.mlflow.tags import split_tags, write_tags
 from replica.metadata.mlflow.validation import validate_count, validate_length
-from replica.metadata.model import LIVE, LOGGED_MODEL_TYPE, Artifact, Context, Execution, Point, now_ms
+from replica.metadata.model import (
+    DELETED_PROPERTY,
+    LIVE,
+    LOGGED_MODEL_TYPE,
+    Artifact,
+    Context,
+    Execution,
+    Point,
+    is_deleted,
+    now_ms,
+)
 from replica.metadata.objects.params import PARAMS_MAX, VALUE_BYTES_MAX, decode_param, read_params, write_params
+from replica.metadata.objects.spellings import parse_param, spelling_of
 from replica.metadata.objects.writer import new_object, updated_object
 from replica.metadata.properties import validate_name
 from replica.metadata.storage.keys import EdgeCode, trailing_id
 from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.tracking.lifecycle import define_built_in
 
 NAME_CHARACTERS_MAX: Final = 500
 
@@ -48,10 +50,9 @@ _NOT_IN_NAMES: Final = "/:.%\"'"
 class LoggedModelStore:
     """Creates, changes and reads logged models. Every method raises `MlflowError` for an invalid request."""
 
-    def __init__(self, backend: Backend, experiments: ExperimentStore, points: PointLog, locations: Locations) -> None:
+    def __init__(self, backend: Backend, experiments: ExperimentStore, locations: Locations) -> None:
         self._backend, self._db = backend, backend.db
         self._experiments = experiments
-        self._points = points
         self._locations = locations
 
     async def create(
@@ -72,7 +73,7 @@ class LoggedModelStore:
         native_tags, texts = mapping.validate_tag_sizes(tags), _validate_params(params)
         first_params, *other_params = split_tags(texts)
         model_id = f"m-{uuid.uuid4().hex}"
-        await define_built_in(self._backend, LOGGED_MODEL_TYPE)
+        await self._backend.types.define_built_in(LOGGED_MODEL_TYPE)
         serial = await self._db.serial()
 
         async def write(txn: TransactionBuilder, experiment: Context) -> Artifact:
@@ -162,7 +163,7 @@ class LoggedModelStore:
         contexts = {each: [trailing_id(item.key) for item in items] for each, items in zip(ids, edges, strict=True)}
         experiments = await self._experiments.among([other for each in contexts.values() for other in each], revision)
         experiment_ids = {
-            each: next((experiment_id_of(experiments[other]) for other in others if other in experiments), "0")
+            each: next((mlflow_experiment_id(experiments[other]) for other in others if other in experiments), "0")
             for each, others in contexts.items()
         }
         return [
@@ -203,7 +204,7 @@ class LoggedModelStore:
 
     async def delete(self, model_id: str) -> None:
         """Soft-delete a model. Its files and the versions that were registered from it stay."""
-        await self._update(model_id, lambda _: {DELETED_TIME: now_ms()})
+        await self._update(model_id, lambda _: {DELETED_PROPERTY: now_ms()})
 
     async def set_tags(self, model_id: str, tags: Sequence[Pair]) -> None:
         """Set tags."""
@@ -229,7 +230,9 @@ class LoggedModelStore:
     async def log_metrics(self, model_id: str, run_id: str, metrics: Iterable[Metric]) -> None:
         """Add any number of a run's points to a model. Idempotent."""
         model = await self.resolve(model_id)
-        await self._points.append(model.id, to_series(metrics, run_id, mapping.to_logged_info(model, {}).source_run_id))
+        await self._backend.appender.append_distinct(
+            model.id, to_series(metrics, run_id, mapping.to_logged_info(model, {}).source_run_id)
+        )
 
     async def write_metrics(
         self, txn: TransactionBuilder, model_id: str, run_id: str, metrics: Iterable[Metric]
@@ -237,7 +240,7 @@ class LoggedModelStore:
         """Like `log_metrics`, within a transaction."""
         model = await self._read_for_update(txn, model_id)
         series = to_series(metrics, run_id, mapping.to_logged_info(model, {}).source_run_id)
-        await self._points.write(txn, model.id, series)
+        await self._backend.appender.write_distinct(txn, model.id, series)
 
     async def _read_for_update(self, txn: TransactionBuilder, model_id: str) -> Artifact:
         external = await txn.get(self._db.keys.external(MODEL_PREFIX + model_id))

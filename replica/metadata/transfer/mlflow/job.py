@@ -22,7 +22,6 @@ from replica.metadata.mlflow.tags import split_tags
 from replica.metadata.model import NAME_BYTES_MAX, SERIAL_BITS, AnyObject, Artifact, Context, EdgeKind, Execution, Point
 from replica.metadata.objects.tags import TAG_BYTES_MAX, tag_bytes_max
 from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.tracking.lifecycle import define_built_in
 from replica.metadata.transfer.mlflow.schema import DERIVED_TABLES
 from replica.metadata.transfer.mlflow.source import SourceDatabase
 from replica.metadata.transfer.report import ImportReport, TableCount
@@ -146,7 +145,7 @@ class ImportJob:
     ) -> O:
         """Create an object of a built-in type with the given fields, in one transaction with its origin key."""
         backend = self.backend
-        await define_built_in(backend, type_name)
+        await backend.types.define_built_in(type_name)
         serial = await backend.db.serial()
         is_context = Context in kind.__mro__
 
@@ -170,13 +169,7 @@ class ImportJob:
         async def build(txn: TransactionBuilder) -> A:
             if (await self.backend.writer.read_for_update(txn, before.id)).revision != before.revision:
                 raise Conflict(f"{before.label} was changed during the import")
-            after = msgspec.structs.replace(before, revision=0, **changes)
-            typedef = await self.backend.types.type_in(txn, before.kind, before.type)
-            if after.name != before.name:
-                txn.delete(self.keys.name_entry(typedef, before.name or "", before.id))
-                await self.backend.writer.claim_name(txn, typedef, after.name or "", before.id)
-            self.backend.writer.write(txn, typedef, before, after)
-            return after
+            return await self.backend.writer.replace(txn, before, msgspec.structs.replace(before, **changes))
 
         return await self.backend.db.transact("import", build, reading=True)
 
@@ -250,7 +243,9 @@ class ImportJob:
                 last = max(steps) + 1 if max(steps) < STEP_MAX else None
                 async for point in self.metadata.metric(identity, name, first=min(steps), last=last):
                     missing.pop(point_order(point), None)
-            await self.store.points.append(identity, {name: each.values() for name, each in metrics.items() if each})
+            await self.backend.appender.append_distinct(
+                identity, {name: each.values() for name, each in metrics.items()}
+            )
             added = sum(map(len, metrics.values()))
             self.count("points", added=added, there=len(batch) - added)
 

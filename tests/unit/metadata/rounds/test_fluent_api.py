@@ -9,7 +9,8 @@ import pytest
 import synod
 from replica.client.errors import WrongCluster
 from replica.client.options import make_options
-from replica.metadata.tracking import connections, fluent, uploader
+from replica.metadata import fluent
+from replica.metadata.tracking import connections, uploader
 from replica.metadata.tracking.connections import ConnectionCache
 from replica.metadata.tracking.owner import ANSWER_TIMEOUT_S
 from tests.support.trainings import wait_until
@@ -37,7 +38,7 @@ def train(s, where):
 @pytest.mark.parametrize(
     ("rounds", "requests", "call"),
     [
-        (7, 38, train),
+        (7, 39, train),
         (1, 9, lambda _, where: synod.set_alias("m@production", 1, **where)),
         (1, 6, lambda _, where: synod.download("m@1", **where)),
     ],

@@ -1,0 +1,332 @@
+"""The top-level functions of `synod`, such as `start_run`, `runs`, `set_alias`, `download` and `connect`."""
+
+from __future__ import annotations
+
+import atexit
+import os
+from collections.abc import Callable, Generator, Iterable, Mapping
+from pathlib import Path
+from types import EllipsisType
+from typing import TYPE_CHECKING, Any, TypeVar, Unpack
+
+from replica.client import AsyncStore, Store
+from replica.client.options import OptionFields, Options, make_options
+from replica.client.port import scheme_of
+from replica.metadata.arguments import as_text, path_to_text, run_id_of
+from replica.metadata.assets.promotions import PROMOTIONS_MAX
+from replica.metadata.backend import Backend
+from replica.metadata.errors import InvalidValue, NotFound, RunLost
+from replica.metadata.lifecycle.attempts import KEY_TAG, external_id_for
+from replica.metadata.lifecycle.records import Attempt, Begin
+from replica.metadata.metrics.points import validate_step
+from replica.metadata.model import RUN_TYPE, Artifact, Promotion, Ref, now_ms
+from replica.metadata.objects.tags import validate_tags
+from replica.metadata.properties import validate_name
+from replica.metadata.storage.database import PREFIX
+from replica.metadata.sync import Metadata
+from replica.metadata.sync_run import SyncRun
+from replica.metadata.tracking.connections import CONNECTIONS
+from replica.metadata.tracking.files import fetch_files
+from replica.metadata.tracking.launch import detect_launch, validate_label
+from replica.metadata.tracking.manager import TTL_S
+from replica.metadata.tracking.provenance import provenance
+from replica.metadata.tracking.ranks import RANK_TAG
+from replica.metadata.tracking.recorder import validate_params
+from replica.metadata.tracking.run import Run, run_config
+from replica.metadata.tracking.settings import LOCAL_URL, local_store, logger
+from replica.metadata.tracking.shutdown import survive_exit
+from replica.metadata.tracking.starter import RunSpec
+from replica.metadata.tracking.system_metrics import SystemMonitor
+from replica.metadata.tracking.uncaught import LAST_STATEMENT
+from replica.metadata.tracking.worker import Participant
+from replica.passwords import environment_token
+
+if TYPE_CHECKING:
+    import pandas as pd
+
+R = TypeVar("R")
+
+
+def connect(url: str | None = None, **options: Unpack[OptionFields]) -> Store:
+    """Like `replica.client.connect`, with defaults from the environment.
+
+    ``url`` defaults to ``SYNOD_ENDPOINTS``, or else to the local store. ``SYNOD_TOKEN``, ``SYNOD_USER``,
+    ``SYNOD_PASSWORD`` and ``SYNOD_TLS_*`` apply as they do for the command line.
+    """
+    return Store(_url(url), make_options(_options(options)))
+
+
+def connect_async(url: str | None = None, **options: Unpack[OptionFields]) -> AsyncStore:
+    """Like `connect`, for asyncio."""
+    return AsyncStore(_url(url), make_options(_options(options)))
+
+
+def _url(url: str | None) -> str:
+    found = url if url is not None else os.environ.get("SYNOD_ENDPOINTS") or LOCAL_URL
+    # Use an absolute path, so that workers and `synod md sync` find the same store from another environment.
+    return f"{LOCAL_URL}{local_store(found)}" if scheme_of(str(found)) == "local" else found
+
+
+def _options(given: OptionFields) -> OptionFields:
+    get = os.environ.get
+    return {
+        "token": "" if given.get("user") else environment_token(),
+        "tls_authority": get("SYNOD_TLS_AUTHORITY", ""),
+        "tls_certificate": get("SYNOD_TLS_CERTIFICATE", ""),
+        "tls_key": get("SYNOD_TLS_KEY", ""),
+        **given,
+    }
+
+
+def _own_options() -> Options:
+    """Return the options of the connections that these functions share."""
+    return make_options(_options({"drain_s": 0.0}))
+
+
+def _with_connection(endpoints: str | None, work: Callable[[Store], R]) -> R:
+    return CONNECTIONS.call(_url(endpoints), _own_options(), work)
+
+
+def start_run(
+    name: str | None = None,
+    *,
+    params: object = None,
+    experiment: str | None = None,
+    tags: Mapping[str, str | None] | None = None,
+    parent: SyncRun | Ref | str | None = None,
+    resume: Ref | str | None = None,
+    step: int | None = None,
+    key: str | int | None = None,
+    reopen: bool = False,
+    rank: int | None = None,
+    attempt: str | int | None = None,
+    mask_secrets: bool = True,
+    endpoints: str | None = None,
+    artifacts: str | os.PathLike[str] | None = None,
+    storage_options: Mapping[str, Any] | None = None,
+    offline: bool | None = None,
+    reclaim: bool = True,
+    machine: bool = False,
+    ttl_s: float = TTL_S,
+    exit_timeout_s: float | None = None,
+    prefix: str = PREFIX,
+) -> SyncRun:
+    """Start a run of the type ``synod.run``. It ends with its ``with`` block, with `SyncRun.finish`, or at exit.
+
+    If the store is unreachable, the run still starts, and is uploaded when the store is back.
+
+    Args:
+        name: need not be unique.
+        params: a mapping, dataclass or argparse namespace; nested values get dotted names.
+        experiment: by default ``default``, and with ``parent`` also the experiments of that run.
+        parent: the parent run.
+        resume: the id of a failed or cancelled run to continue instead.
+        key: a name of your choice, such as a job id. The experiment's run with this key is resumed, or else created.
+        step: where a resumed run continues; its points from there on are removed. By default, after its last step.
+        rank: with ``key`` or ``resume``, rank 0 owns the run and the others join it as workers. By default it comes
+            from the environment of torchrun, Slurm or Open MPI.
+        attempt: a name that all ranks share and that changes with each restart; by default from that environment.
+        reopen: resume the run even if it is complete.
+        endpoints: as for `connect`.
+        artifacts: a directory or fsspec URL for files and models; by default ``SYNOD_ARTIFACTS``, or a local directory.
+        storage_options: passed to fsspec.
+        offline: contact nothing, and leave the run for ``synod md sync``; by default ``SYNOD_OFFLINE``.
+        mask_secrets, reclaim, machine, ttl_s, exit_timeout_s: see `AsyncMetadata.execution`.
+    """
+    if offline is None:
+        offline = os.environ.get("SYNOD_OFFLINE", "").lower() not in {"", "0", "false", "no", "off"}
+    if resume is None and key is None and step is not None:
+        raise InvalidValue("step= is the step at which a resumed run continues, so it needs resume= or key=")
+    if resume is not None and key is not None:
+        raise InvalidValue("resume= and key= both name the run to continue; pass one of them")
+    if resume is not None and offline:
+        raise InvalidValue("a run cannot be resumed offline by its id: that needs the store. key= works offline")
+    location = "" if artifacts is None else as_text("the location of artifacts", path_to_text(artifacts))
+    if location and "://" not in location:
+        location = os.path.abspath(os.path.expanduser(location))
+    step, run_tags = None if step is None else validate_step(step), validate_tags(tags)
+    launch = detect_launch(os.environ, rank, attempt)
+    context = "default" if experiment is None else validate_name("the name of an experiment", experiment)
+    continued: int | str | None = None if resume is None else run_id_of(resume)
+    if key is not None:
+        key = run_tags[KEY_TAG] = validate_label("the key of a run", key)
+        continued = external_id_for(context, key)
+    own_attempt = None
+    if continued is not None:
+        own_attempt = Attempt(run=continued, launch=launch, time_ms=now_ms(), step=step, reopen=bool(reopen))
+    elif launch.rank or launch.distributed:
+        run_tags[RANK_TAG] = str(launch.rank)
+    begin = Begin(
+        type=RUN_TYPE,
+        name=None if name is None else validate_name("a name", name),
+        contexts=[context],
+        inherits_experiments=experiment is None and parent is not None,
+        parent=parent.ref if isinstance(parent, SyncRun) else None if parent is None else run_id_of(parent),
+        tags=run_tags,
+        properties=provenance(),
+    )
+    options = _own_options()
+    settings = {"offline": offline, "location": location, "storage_options": storage_options}
+    spec = RunSpec(
+        begin=begin,
+        config=run_config(options, exit_timeout_s, mask_secrets=mask_secrets, **settings),
+        ttl_s=ttl_s,
+        reclaim=reclaim,
+        params=validate_params(params, mask_secrets=mask_secrets),
+        machine=SystemMonitor() if machine else None,
+        deferrable=resume is None,
+        attempt=own_attempt,
+    )
+    run = CONNECTIONS.acquire(_url(endpoints), options, lambda store: _start_on(store, prefix, spec))
+    if isinstance(role := run._started._role, Participant):
+        role.worker()  # a rank that has not joined yet keeps trying, even if it logs nothing
+    return run
+
+
+def _start_on(store: Store, prefix: str, spec: RunSpec) -> SyncRun:
+    """Start a run that releases its connection when it ends."""
+
+    def finish_at_exit() -> None:
+        try:
+            run.finish(LAST_STATEMENT.error())
+        except RunLost as error:
+            logger.warning("the end of run %s was not recorded: %s", run.ref, error.reason)
+
+    def release() -> None:
+        atexit.unregister(finish_at_exit)
+        if run.pending:  # requests may still be waiting for the store
+            store.close()
+        else:
+            CONNECTIONS.release(store)
+
+    store.call(survive_exit)
+    run = SyncRun(Metadata(store, prefix=prefix), lambda metadata: Run(metadata.backend, spec), on_end=release)
+    run._start()
+    LAST_STATEMENT.track()
+    atexit.register(finish_at_exit)
+    return run
+
+
+def runs(
+    experiment: str | Iterable[str] | None = None,
+    filter: str = "",
+    *,
+    deleted: bool = False,
+    endpoints: str | None = None,
+    prefix: str = PREFIX,
+) -> pd.DataFrame:
+    """Return all matching runs as a DataFrame: ``runs("mnist", filter="metrics.acc > 0.9")``.
+
+    It is indexed by id, newest first, with columns such as ``params.lr``, ``metrics.acc`` and ``tags.team``.
+    `AsyncMetadata.runs` describes the arguments and errors; ``endpoints`` is as for `connect`.
+    """
+    return CONNECTIONS.call(
+        _url(endpoints),
+        _own_options(),
+        lambda store: Metadata(store, prefix=prefix).runs(experiment, filter, deleted=deleted),
+    )
+
+
+def download(
+    ref: str | Ref | SyncRun,
+    name: str | None = None,
+    *,
+    target: str | os.PathLike[str] | None = None,
+    endpoints: str | None = None,
+    storage_options: Mapping[str, Any] | None = None,
+    prefix: str = PREFIX,
+) -> Path:
+    """Download a model, a data set or a run's file, verify it by its digest, and return its local path.
+
+    Args:
+        ref: ``"classifier@production"``, ``"classifier@2"``, ``"classifier"`` (the latest), an artifact; or a run.
+        name: with a run, the name under which it logged the file.
+        endpoints: as for `connect`; for a run from `start_run`, by default the run's own store and prefix.
+        target: the directory that receives it; by default one in the cache.
+
+    Raises:
+        NotFound: nothing has that name.
+        replica.datasets.content.ContentError: the files are missing, changed or unreachable.
+    """
+    if isinstance(ref, SyncRun):
+        if endpoints is None:
+            header = ref._started._role.header
+            endpoints, prefix = header.url, header.prefix
+        ref = ref.id or ref.execution  # the latter explains that the run is not in the store yet
+    artifact = _with_connection(endpoints, lambda store: find_artifact(Metadata(store, prefix=prefix), ref, name))
+    return fetch_files(artifact, target, storage_options)
+
+
+def set_alias(
+    alias: str, version: int | str | Artifact, *, endpoints: str | None = None, prefix: str = PREFIX
+) -> Artifact:
+    """Point an alias at a version of a model, and return that version: ``set_alias("classifier@production", 2)``.
+
+    Args:
+        version: its number or id, what `log_model` returned, ``"classifier@2"``, or ``"classifier"`` for the latest.
+
+    Raises:
+        NotFound: there is no such version.
+        InvalidValue: the alias is not ``MODEL@WORD``, or the version is of another model.
+    """
+    return _with_connection(
+        endpoints,
+        lambda store: store.call(lambda inner: Backend(inner, prefix=prefix).aliases.set_alias(alias, version)),
+    )
+
+
+def promotions(
+    name: str,
+    *,
+    stage: str | None = None,
+    limit: int = PROMOTIONS_MAX,
+    endpoints: str | None = None,
+    prefix: str = PREFIX,
+) -> list[Promotion]:
+    """Return the moves of an alias, of a model's ``stage``, or all of a model's. See `AsyncMetadata.promotions`."""
+    return _with_connection(
+        endpoints, lambda store: Metadata(store, prefix=prefix).promotions(name, stage=stage, limit=limit)
+    )
+
+
+def rollback(
+    name: str,
+    *,
+    stage: str | None = None,
+    if_current: Ref | EllipsisType | None = ...,
+    endpoints: str | None = None,
+    prefix: str = PREFIX,
+) -> Promotion:
+    """Undo the last move of an alias or a stage. See `AsyncMetadata.rollback`."""
+    return _with_connection(
+        endpoints, lambda store: Metadata(store, prefix=prefix).rollback(name, stage=stage, if_current=if_current)
+    )
+
+
+def watch_promotions(
+    name: str, *, stage: str | None = None, coalesce: bool = False, endpoints: str | None = None, prefix: str = PREFIX
+) -> Generator[Promotion, None, None]:
+    """Yield the last move of an alias or a stage, then wait for each next. See `AsyncMetadata.watch_promotions`.
+
+    It has a connection of its own, from the first iteration until the generator is closed.
+    """
+    with (
+        Store(_url(endpoints), _own_options()) as store,
+        Metadata(store, prefix=prefix).watch_promotions(name, stage=stage, coalesce=coalesce) as moves,
+    ):
+        yield from moves
+
+
+def find_artifact(metadata: Metadata, ref: str | Ref, name: str | None) -> Artifact:
+    """Return the artifact that the arguments of `download` refer to. Raises `NotFound`."""
+    revision = metadata.revision()
+    found = metadata.lookup(ref, at=revision) if isinstance(ref, str) else metadata.get(ref, at=revision)
+    if isinstance(found, Artifact):
+        if name is not None:
+            raise InvalidValue(f"{found.label} is downloaded whole; a name chooses among the files of a run")
+        return found
+    files = metadata.files(found, at=revision)
+    if name is None or name not in files:
+        known = ", ".join(list(files)[:20]) or "none"
+        raise NotFound(f"{found.label} has no file called {name!r} (available: {known})")
+    return files[name]
