@@ -95,7 +95,7 @@ def _advise(request: Request, directory: Path) -> Summary:
         cluster=cluster,
         runtime=_flags({"image": request.image or ""} if request.hosts else runtime),
         tls=_flags({f"tls-{name}": getattr(access, name, "") for name in ("authority", "certificate", "key")}),
-        folder=str(request.target.folder or ""),
+        directory=str(request.target.folder or ""),
         hosts=_write_hosts(network, directory) if network.hosts else "",
     )
     if cluster is not None and "" in cluster.declared_regions:

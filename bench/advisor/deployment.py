@@ -41,13 +41,13 @@ def procedures(
     cluster: LiveCluster | None = None,
     runtime: Sequence[str] = (),
     tls: Sequence[str] = (),
-    folder: str = "",
+    directory: str = "",
     hosts: str = "",
 ) -> list[Procedure]:
     """Return how to start a new cluster, and how to move a running one.
 
     ``runtime`` has further arguments of `cluster up`, and ``tls`` those of commands that connect to ``cluster``.
-    ``folder`` is that cluster's directory if it is a local one. ``hosts`` is the file of hosts for a new one.
+    ``directory`` is that cluster's directory if it is a local one. ``hosts`` is the file of hosts for a new one.
     """
     shape = ["--replicas", str(len(candidate.placement)), "--topology", topology, "--protocol", candidate.protocol]
     shape += _option_flags(candidate.cluster_options)
@@ -64,7 +64,7 @@ def procedures(
             return [start, Procedure(f"To see how to move the running cluster, install {cluster.protocol} here", [])]
     obstacle = next(filter(None, map(why_not_switchable, specs)), "")
     if not obstacle and cluster is not None and not _has_placement(candidate, cluster):
-        return [start, _move(scenario, candidate, cluster, folder, tls)]
+        return [start, _move(scenario, candidate, cluster, directory, tls)]
     if not obstacle:
         return [start, _switch(candidate, cluster, target)]
     if cluster is not None and is_running(candidate, cluster):
@@ -97,7 +97,9 @@ def _has_placement(candidate: Candidate, cluster: LiveCluster) -> bool:
     return sorted(candidate.placement) == sorted(cluster.regions.values())
 
 
-def _move(scenario: Scenario, candidate: Candidate, cluster: LiveCluster, folder: str, tls: Sequence[str]) -> Procedure:
+def _move(
+    scenario: Scenario, candidate: Candidate, cluster: LiveCluster, directory: str, tls: Sequence[str]
+) -> Procedure:
     """Return the member changes, with the leader's move before the first removal and the protocol switch at the end."""
     changes = order_changes(
         cluster.regions, candidate.placement, leader=cluster.leader, survive_regions=scenario.survive_regions
@@ -105,7 +107,7 @@ def _move(scenario: Scenario, candidate: Candidate, cluster: LiveCluster, folder
     endpoints, commands = list(cluster.endpoints), []
 
     def target() -> list[str]:
-        return ["--folder", folder] if folder else ["--endpoints", ",".join(endpoints), *tls]
+        return ["--folder", directory] if directory else ["--endpoints", ",".join(endpoints), *tls]
 
     spec = find_protocol(cluster.protocol)
     if option_names(spec).intersection(QUORUM_OPTIONS):  # other quorums than majorities may not suit every size
@@ -117,7 +119,7 @@ def _move(scenario: Scenario, candidate: Candidate, cluster: LiveCluster, folder
     for change in changes:
         if not change.removed:
             number = len(endpoints) - len(cluster.endpoints) + 1
-            addresses = [] if folder else ["--peer", f"PEER_{number}", "--client", f"CLIENT_{number}"]
+            addresses = [] if directory else ["--peer", f"PEER_{number}", "--client", f"CLIENT_{number}"]
             commands.append(
                 _synod("member", "add", "--region", change.region, *addresses, *_option_flags(timeouts), *target())
             )
@@ -137,7 +139,7 @@ def _move(scenario: Scenario, candidate: Candidate, cluster: LiveCluster, folder
         title += (
             f". After {weak} of the member changes it survives the loss of fewer regions than asked, until the next"
         )
-    if not folder and len(endpoints) > len(cluster.endpoints):
+    if not directory and len(endpoints) > len(cluster.endpoints):
         title += (
             ". Replace PEER_n and CLIENT_n with the addresses of the new replicas; "
             "`member add` says how to start one that is not running"

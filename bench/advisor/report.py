@@ -30,7 +30,11 @@ def draw(summary: Summary) -> bytes:
     ranking, scenario = summary.ranking, summary.scenario
     entries, regions = list(filter(summary.is_comparable, ranking.by_protocol)), list(scenario.clients)
     widths = [4.6, 0.9 * max(2, len(regions))]
-    with figure(2.6 + sum(widths), 1.4 + 0.33 * len(entries), 1, 2, sharey=True, width_ratios=widths) as (fig, axes):
+    labels_width = max(2.6, 0.075 * max(len(entry.candidate.label) for entry in entries))
+    with figure(labels_width + sum(widths), 1.4 + 0.33 * len(entries), 1, 2, sharey=True, width_ratios=widths) as (
+        fig,
+        axes,
+    ):
         bars, cells = axes[0]
         longest_ms = 0.0
         for row, entry in enumerate(entries):

@@ -86,7 +86,8 @@ def place_replicas(topology: Topology, replicas: int | None) -> tuple[str, ...]:
     """Return each replica's region; by default one in each replica region, and at least three. Raises `ModelError`."""
     count = max(3, len(topology.regions.replicas or topology.regions.names)) if replicas is None else replicas
     if not 1 <= count <= REPLICAS_MAX:
-        raise ModelError(f"--replicas: the advisor handles 1 to {REPLICAS_MAX} replicas, not {count}")
+        hint = "; --place chooses among the regions" * (replicas is None)
+        raise ModelError(f"--replicas: the advisor handles 1 to {REPLICAS_MAX} replicas, not {count}{hint}")
     return tuple(map(topology.region_of, range(count)))
 
 
