@@ -95,7 +95,7 @@ class Resolver:
         number = str(ref).strip()
         if Version.parse_stored(number) and (asset := await self._db.get_key(self._keys.asset_name(name), revision)):
             if (found := await self._assets.numbered(int(asset.value), number, revision)) is None:
-                raise NotFound(f"{name!r} has no version {number}{await self._hint(f'{name}@{number}', revision)}")
+                raise NotFound(f"there is no version {name}@{number}{await self._hint(f'{name}@{number}', revision)}")
             return found.id
         return await self.identify(ref, revision)
 

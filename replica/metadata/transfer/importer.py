@@ -450,7 +450,7 @@ class _Importer:
             # The last point of a step corrects the others, so those of one step keep their order.
             ordered = sorted(validate_points(record.metric, points), key=by_step)
             await self._metadata.backend.appender.append(identity, [(record.metric, ordered)])
-            self.report.added["points"] += len(points)
+            self.report.added += Counter(points=len(points))
         except InvalidValue as error:
             self.report.left_out[f"points: {error.reason}"] += len(points)
 

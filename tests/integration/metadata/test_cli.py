@@ -226,7 +226,7 @@ def test_promotions_are_made_followed_and_rolled_back(run: Run, endpoint) -> Non
 
     for number in "45":
         assert f"synod.model:net@{number}" in call("alias", "net@production", number)
-    assert "has no version 6" in call("alias", "net@production", "6", status=3)
+    assert "no version net@6" in call("alias", "net@production", "6", status=3)
     call("rollback", "net@production", "--if-current", "4", status=4)
     assert call("rollback", "net@production") == "net@production points at net@4 again, instead of net@5\n"
     assert "had no target before" in call("rollback", "net@production", status=5)

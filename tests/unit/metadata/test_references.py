@@ -73,7 +73,7 @@ def test_a_number_after_an_alias_is_a_version_of_its_asset(md, where, caplog):
     for ref, number in [(4, 4), ("3", 3), (versions[0].id, 1), (str(versions[1].id), 2), ("net", 4)]:
         md.alias("net@production", ref)
         assert md.resolve("net@production") == synod.set_alias("net@best", ref, **where) == versions[number - 1]
-    with pytest.raises(NotFound, match="has no version 6"):
+    with pytest.raises(NotFound, match="no version net@6"):
         md.alias("net@production", "6")
     with pytest.raises(AliasMoved):
         md.alias("net@production", 1, if_current=3)
