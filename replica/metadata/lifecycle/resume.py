@@ -84,7 +84,7 @@ async def resume_run(
 
 def already_complete(run: Execution) -> WrongState:
     """Return the error for resuming a complete run."""
-    deleted = ". It is marked as deleted: to start a new run with its key, delete it permanently" if is_deleted(run) else ""
+    deleted = ". It is marked as deleted: to reuse its key, delete it permanently" if is_deleted(run) else ""
     return WrongState(
         f"{run.label} is {COMPLETE}, so it cannot be resumed; pass reopen=True to continue it anyway{deleted}"
     )
