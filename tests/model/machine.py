@@ -61,7 +61,9 @@ class Search:
             while self.steps < steps:  # in batches, since Hypothesis keeps what it has tried in memory
                 examples = min(math.ceil((steps - self.steps) / STEPS_PER_EXAMPLE), EXAMPLES_PER_BATCH)
                 machine = hypothesis.seed(f"{seed}/{self.steps}")(self.machine)
-                stateful.run_state_machine_as_test(machine, settings=hypothesis.settings(settings, max_examples=examples))
+                stateful.run_state_machine_as_test(
+                    machine, settings=hypothesis.settings(settings, max_examples=examples)
+                )
 
 
 class _Machine(stateful.RuleBasedStateMachine):

@@ -100,7 +100,9 @@ class Attempt:
     step: int | None = None
     reopen: bool = False
     recorded: bool = True
-    """The store records it. It does not for a first run without a key, or for `Metadata.resume`."""
+    """The store records it. It does not for a first run without a key."""
+    backfills: bool = True
+    """Its spool can be uploaded after a later attempt. That of `Metadata.resume` cannot."""
     superseded: bool = False
     """It reached the store after a later attempt."""
     run: Run | None = field(default=None, repr=False)

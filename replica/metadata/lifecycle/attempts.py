@@ -122,6 +122,15 @@ def place_late_outputs(
     return min([earliest_ms, *bounds_ms]), newer
 
 
+async def record_resume(backend: Backend, identity: int, key: str, step: int | None, txn: TransactionBuilder) -> None:
+    """Record a resume outside any launch as an attempt, so that an older spool does not take the run from it.
+
+    No rank joins it. Its fencing token is not known yet, so the revision just before stands in for it.
+    """
+    stored = StoredAttempt(key=key, launch=Launch(name=key), time_ms=now_ms(), step=step, fence=txn.revision)
+    txn.put(backend.keys.attempt(identity, key), encode(stored))
+
+
 class AttemptStarter:
     """Starts the attempt of rank 0. It may be interrupted at any point, and be repeated by any process.
 

@@ -8,6 +8,7 @@ import sys
 import uuid
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -16,7 +17,7 @@ from msgspec.structs import replace
 from replica.client.errors import SynodError
 from replica.metadata.backend import Backend
 from replica.metadata.errors import InvalidValue
-from replica.metadata.lifecycle.attempts import AttemptStarter
+from replica.metadata.lifecycle.attempts import AttemptStarter, record_resume
 from replica.metadata.lifecycle.creation import create_run, prepare_run
 from replica.metadata.lifecycle.records import ATTEMPT_FORMAT, Attempt, Begin, Header
 from replica.metadata.lifecycle.resume import NO_FENCE, next_step, resume_run
@@ -168,7 +169,10 @@ class RunStarter:
         else:
             await recover_attempts(backend, replace(header, id=self._resumed), spec.config.storage_options)
             lease = await prepare_run(backend, self._heartbeat.grant)
-            run, fence, contexts = await resume_run(backend, self._resumed, lease, spec.step, reopen=spec.reopen)
+            record = partial(record_resume, backend, self._resumed, header.key, spec.step)
+            run, fence, contexts = await resume_run(
+                backend, self._resumed, lease, spec.step, reopen=spec.reopen, extend=record
+            )
             if spec.step is None:
                 self._first_step = await next_step(backend, run.id)
             self._begin = Begin(type=run.type, contexts=[*contexts])

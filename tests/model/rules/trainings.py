@@ -96,10 +96,7 @@ def train_offline(world, *, work, end, **job):
 )  # fmt: skip
 def resume(world, *, via, run, work, end, **options):
     attempt = _new_attempt(world, **options)
-    attempt.step, attempt.recorded = options["step"], via == "synod.start_run"
-    waiting = any(each.run is None and (each.experiment, each.key) == run.key for each in world.model.spools)
-    if waiting and not attempt.recorded and "unordered-resume" in world.avoided:
-        return False
+    attempt.step, attempt.recorded, attempt.backfills = options["step"], True, via == "synod.start_run"
     arguments = {"step": attempt.step, "reopen": attempt.reopen, **OPTIONS}
 
     def begin():
@@ -110,7 +107,6 @@ def resume(world, *, via, run, work, end, **options):
     attempts.hand_over(world.model, attempt, run)
     if _start(world, attempt, run, begin):
         _work(world, attempt, work, end)
-    return True
 
 
 @rule("Run.flush", weight=2, attempt=OWNER, work=WORK)

@@ -157,6 +157,21 @@ def test_the_last_checkpoint_follows_attempts_in_any_order_of_arrival(lab, tmp_p
     assert synod.download(lab.run, "last.ckpt", endpoints=lab.store.url, prefix=lab.prefix).read_bytes() == b"%d" % last
 
 
+def test_an_older_spool_does_not_take_a_run_from_md_resume(lab, tmp_path, monkeypatch):
+    (failed := lab.start()).finish(PREEMPTED)
+    with monkeypatch.context() as patch:
+        patch.setenv("SYNOD_SPOOL", str(tmp_path / "node"))
+        early = lab.start(offline=True, step=0)
+        early.log_artifact(b"early", "epoch-1.pt", keep=1, pattern="epoch-*.pt")
+        early.finish(PREEMPTED)
+    with lab.md.resume(failed.id, step=0, ttl_s=600) as run:
+        run.log_metrics({"loss": 0.5})
+        run.log_artifact(b"final", "epoch-9.pt")
+        assert not lab.sync(tmp_path / "node")
+    lab.md.prune(run.id, 1, pattern="epoch-*.pt")
+    assert (lab.run.state, lab.values(), list(lab.md.files(run.id))) == ("COMPLETE", [0.5], ["epoch-9.pt"])
+
+
 def finish_in_mlflow(lab, status):
     run_id = mlflow_run_id(lab.run)
     return lab.mlflow(lambda api: api.runs.update(run_id, status, int(time.time() * 1000) - 60_000, "renamed"))
