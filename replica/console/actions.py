@@ -12,7 +12,8 @@ from starlette.responses import Response
 from replica.console.columns import note_tag
 from replica.console.forms import read_form, referring_path
 from replica.console.rendering import redirect
-from replica.metadata import Artifact, AsyncMetadata, Context
+from replica.metadata import Artifact, AsyncMetadata, Context, InvalidValue
+from replica.metadata.assets.aliases import PORTABLE_WORD, RESERVED_WORD
 from replica.metadata.lifecycle.trash import set_experiment_deleted
 from replica.metadata.model import EXPERIMENT, MODEL_TYPE, asset_name_of, is_deleted
 
@@ -38,6 +39,8 @@ async def _model_alias(metadata: AsyncMetadata, identity: int, fields: Mapping[s
     if not (isinstance(found, Artifact) and found.type == MODEL_TYPE and found.version):
         raise HTTPException(400, "Nothing was changed: this is not a version of a model")
     word = fields.get("alias", "").strip().removeprefix("@")
+    if not PORTABLE_WORD.fullmatch(word) or RESERVED_WORD.fullmatch(word):
+        raise InvalidValue(f"an alias has only letters, digits, _ and -, and does not read as a version, not {word!r}")
     await metadata.backend.aliases.set_alias(f"{asset_name_of(found)}@{word}", found)
 
 

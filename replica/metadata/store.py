@@ -242,6 +242,7 @@ class AsyncMetadata:
             coalesce: skip the moves that later ones have overtaken, as a server that loads each target wants.
 
         Raises:
+            InvalidValue: ``name`` is that of a model, and no ``stage`` is given.
             NotFound: a ``stage`` is given, and there is no such model.
         """
         backend = self.backend

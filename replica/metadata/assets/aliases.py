@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import re
 from collections.abc import Iterable, Sequence
 from types import EllipsisType
 from typing import Final
@@ -20,6 +21,10 @@ from replica.metadata.storage.transaction import TransactionBuilder
 
 ALIASES_MAX: Final = 16
 """Maximum number of aliases in one call."""
+
+PORTABLE_WORD: Final = re.compile(r"[\w-]+")
+RESERVED_WORD: Final = re.compile(r"v?\d+|latest", re.IGNORECASE)
+"""What MLflow accepts after ``@``, and what of that it reads as a version. The native API allows more."""
 
 _logger: Final = logging.getLogger("synod.tracking")
 
@@ -104,6 +109,12 @@ class AliasStore:
         """Move or remove an alias, and record that. ``asset`` spares a read if the caller knows the alias's asset."""
         item = await txn.get(self._keys.alias(alias))
         if target == (None if item is None else int(item.value)):
+            # The call is audited, but is no move. A rewrite of the alias's key would read as a gap in its history.
+            if target is None:
+                txn.delete(self._keys.alias(alias))
+            else:
+                txn.put(self._keys.alias_at(target, alias), alias.encode())
+                txn.touched[target] = None
             return
         if not asset and (name := alias.rpartition("@")[0]) and (owner := await txn.get(self._keys.asset_name(name))):
             asset = int(owner.value)

@@ -52,7 +52,7 @@ DELETED_STAGE: Final = "Deleted"
 """Where the history says that a deleted version went."""
 
 ARCHIVED_PER_TRANSACTION: Final = 24
-ALIASES_PER_TRANSACTION: Final = 48
+ALIASES_PER_TRANSACTION: Final = 32
 
 
 class ModelHead(NamedTuple):

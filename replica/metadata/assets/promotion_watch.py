@@ -18,7 +18,7 @@ from replica.client.errors import Closed, Compacted, Indefinite, Overloaded, Una
 from replica.client.ranges import successor
 from replica.kv.operations import prefix_end
 from replica.metadata.assets.promotions import Pointer, PromotionStore, validate_pointer
-from replica.metadata.errors import NotFound
+from replica.metadata.errors import InvalidValue, NotFound
 from replica.metadata.model import MODEL_STAGE_TAG, MODEL_TYPE, Promotion
 from replica.metadata.objects.types import TypeCatalog
 from replica.metadata.storage.database import Database
@@ -62,6 +62,8 @@ class PromotionWatch:
         validate_pointer(name, stage)
         keys, pointer = db.keys, await store.pointer(name, stage, await db.revision())
         ranges = [(keys.alias(name), successor(keys.alias(name)))]
+        if stage is None and pointer.target is None and await db.get_key(keys.asset_name(name), pointer.revision):
+            raise InvalidValue(f"{name!r} is not an alias: watch one such as '{name}@production', or give a stage")
         if stage is not None:
             if (
                 not pointer.asset
@@ -129,12 +131,12 @@ class PromotionWatch:
                 moves.append(replace(move, before=target) if move.gap or self._coalesce else move)
                 target = move.after
         if pointer.target != target:
-            # The history has gone with its model, or an earlier release has left none.
+            # The name has passed to or from a model, or an earlier release has left none.
             move = Promotion(
                 name=known.name, stage=known.stage, before=target, after=pointer.target, revision=pointer.revision
             )
-            is_gone = known.asset not in {0, pointer.asset}
-            moves.append(replace(move, action="delete or rename model") if is_gone else replace(move, gap=True))
+            is_renamed = known.asset != pointer.asset
+            moves.append(replace(move, action="delete or rename model") if is_renamed else replace(move, gap=True))
         self._ready += await self._store.with_names(moves, pointer.revision)
         self._pointer, self._due = pointer, {due for due in self._due if due > pointer.revision}
 

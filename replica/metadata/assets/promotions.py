@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from replica.kv.operations import prefix_end
 from replica.metadata.arguments import as_int, one_of
 from replica.metadata.assets.aliases import AliasStore
-from replica.metadata.assets.models import ModelStore
+from replica.metadata.assets.models import ARCHIVED_PER_TRANSACTION, ModelStore
 from replica.metadata.assets.promotion_log import PromotionLog, decode_promotion
 from replica.metadata.assets.stages import ACTIVE_STAGES, NO_STAGE
 from replica.metadata.assets.versions import AssetStore
@@ -97,7 +97,7 @@ class PromotionStore:
         """Atomically undo the last move of an alias, or of a ``stage`` of the model ``name``. Returns the new move.
 
         A further rollback undoes the move before that one. For a stage, the earlier version returns to it. The
-        current one, and any other that is newer, return to the stages that they came from.
+        one that replaced it, and any other that is newer, return to the stages that they came from.
 
         Args:
             if_current: the target that the caller means to replace; by default the one when the call begins.
@@ -122,11 +122,15 @@ class PromotionStore:
                 await self._aliases.write_alias(txn, name, target.id, is_rollback=True)
             else:
                 stages = await self._models.stages(pointer.model, txn.revision)
+                # A current version that is older stays, unless the move that is undone brought it here.
                 moves = {
                     identity: origins.get(entry.number, NO_STAGE)
                     for identity, entry in stages.items()
-                    if entry.stage == stage and (entry.number > int(target.version) or identity == pointer.target)
+                    if entry.stage == stage
+                    and (entry.number > int(target.version) or (identity == pointer.target and entry.number in origins))
                 }
+                if len(moves) > ARCHIVED_PER_TRANSACTION:
+                    raise _no_rollback(f"{len(moves)} versions would leave {stage}, over {ARCHIVED_PER_TRANSACTION}")
                 await self._models.write_stages(txn, moves | {target.id: stage}, now_ms(), rolled_back=stage)
                 await self._models.touch(txn, pointer.model, now_ms())
             return (

@@ -76,15 +76,18 @@ class Resolver:
         """Return the id for any reference. An object or a full id needs no request. Raises `NotFound` for text."""
         if not needs_lookup(ref):
             return id_of(ref)
+        text = str(ref).strip().lower()
         try:
-            if isinstance(ref, str):
-                return (await self.lookup(ref, at=at)).id
-            # Only a run is known by its number alone: for an artifact, the caller more likely means a version.
-            revision = await self._db.at(at)
-            run = await self._by_number(await self._types.types_at(revision, "execution"), str(ref), revision)
-            return id_of(run or ref)
+            if text.isdecimal() and NUMBER.fullmatch(text):
+                # Only a run is known by its number alone: for an artifact, the caller more likely means a version.
+                revision = await self._db.at(at)
+                run = await self._by_number(await self._types.types_at(revision, "execution"), text, revision)
+                return id_of(run or int(text))
+            # A run's id comes before a model that is named after it.
+            run = await self._by_run_id(text, await self._db.at(at)) if is_external_run_id(text) else None
+            return (run or await self.lookup(str(ref), at=at)).id
         except StaleRevision:  # histories reach further back than revisions, and numbers never change
-            if at is None or not (NUMBER.fullmatch(str(ref)) or is_external_run_id(str(ref))):
+            if at is None or not (NUMBER.fullmatch(text) or is_external_run_id(text)):
                 raise
             return await self.identify(ref)
 
@@ -97,7 +100,7 @@ class Resolver:
             if (found := await self._assets.numbered(int(asset.value), number, revision)) is None:
                 raise NotFound(f"there is no version {name}@{number}{await self._hint(f'{name}@{number}', revision)}")
             return found.id
-        return await self.identify(ref, revision)
+        return (await self.lookup(ref, at=revision)).id if isinstance(ref, str) else id_of(ref)
 
     async def _by_run_id(self, text: str, revision: int) -> AnyObject | None:
         ids = await self._reader.ids_at([self._keys.external(text)] if is_external_run_id(text) else [], revision)

@@ -37,7 +37,7 @@ _COUNT_NAME: Final = re.compile(
 _WEIGHT_NAME: Final = re.compile(
     r"(?:^|_)(?:lambda|lam|alpha|beta|gamma|sigma|w|weight|coeff?|scale|loss|lr|p|prob|n|num|dim|len)_secrets?$"
 )
-_WEIGHT: Final = re.compile(r"-?\d{0,3}(?:\.\d*)?(?:[eE][+-]?\d+)?")
+_WEIGHT: Final = re.compile(r"-?(?:\d{0,3}|\d*\.\d*)(?:[eE][+-]?\d+)?")
 _SPECIAL_TOKEN: Final = re.compile(r"<[^<>]{0,30}>|\[[A-Za-z_]{1,20}\]|\s*")
 _SECRET_SECTION: Final = re.compile(r"(?:^|[._])(?:secrets|credentials|passwords|api_?keys)\.", re.IGNORECASE)
 

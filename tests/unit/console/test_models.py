@@ -52,6 +52,12 @@ async def test_mlflow_sees_the_stage_and_alias_that_the_console_sets(console, ve
     assert (found["version"], found["current_stage"]) == ("2", "Staging")
 
 
+async def test_a_model_gets_only_aliases_that_mlflow_can_resolve(console, versions):
+    for alias in ("Latest", "v2", "a.b", "a b", ""):
+        assert (await change(console, f"/change/{versions[0]}/model-alias", alias=alias)).status_code == 409
+    assert not await console.md.aliases()
+
+
 @pytest.mark.parametrize("name", ["..", "a//b", "a/b", "a?b#c"])
 async def test_a_native_model_with_any_name_has_a_page(console, name):
     await console.md.publish(await console.md.draft("model", name))
@@ -61,7 +67,7 @@ async def test_a_native_model_with_any_name_has_a_page(console, name):
 
 async def test_the_history_page_rolls_back_only_what_it_showed(console, versions):
     for version in versions:
-        await change(console, f"/change/{version}/model-alias", alias="<b>")
+        await change(console, f"/change/{version}/alias", alias="a b@<b>")
     await change(console, f"/change/{versions[0]}/stage", stage="Production")
     page = await console.get("/promotions?name=a b")
     assert names_in(page) == ["a b/Production", *["a b@&lt;b&gt;"] * 3]

@@ -257,3 +257,52 @@ async def test_a_watch_catches_up_after_an_outage_and_a_compaction(md, old, monk
         assert (brief(await take(watch, len(expected))), failures) == (expected, [])
         await promote(md, 5)
         assert brief(await take(watch, 1)) == ["4>5"]
+
+
+async def test_the_rollback_of_a_demotion_leaves_the_older_version_in_its_stage(md):
+    for number in (1, 2):
+        await md.set_stage(f"net@{number}", "Production")
+    await md.archive("net@2")
+    assert (await md.rollback("net", stage="Production")).after_name == "net@2"
+    await md.archive("net@2")
+    assert brief(await md.promotions("net", stage="Production", limit=2)) == ["2>1", "1>2"]
+
+
+async def test_setting_an_alias_again_is_audited_but_is_no_move(md):
+    await promote(md, 1, 1)
+    assert [each.action async for each in md.audit("net@1")].count("alias") == 2
+    await promote(md, 2, 2)
+    assert brief(await md.promotions(ALIAS)) == ["1>2", ">1"]
+    assert (await md.rollback(ALIAS)).after_name == "net@1"
+
+
+async def test_a_watch_of_a_model_needs_an_alias_or_a_stage(md):
+    with pytest.raises(InvalidValue, match="net@production"):
+        await md.watch_promotions("net")
+
+
+async def test_a_watch_begins_before_its_model_has_the_name(md, registry):
+    await promote(md, 1)
+    async with await md.watch_promotions("new@production") as watch:
+        await registry.models.rename("net", "new")
+        assert brief(await take(watch, 1)) == [">1"]
+
+
+async def test_a_version_with_the_aliases_of_many_owners_is_deleted(md, registry):
+    await md.set_stage("net@1", "Production")
+    for team in range(48):
+        await md.alias(f"team{team}@best", "net@1")
+    await registry.versions.delete("net", "1")
+    assert not await md.aliases()
+
+
+async def test_a_crowded_stage_is_archived_and_rolled_back(md):
+    for _ in range(45):
+        await md.publish(await md.draft("model", "net"))
+    for number in (1, 50, *range(2, 50)):
+        await md.set_stage(f"net@{number}", "Production")
+    with pytest.raises(WrongState, match="49 versions"):
+        await md.rollback("net", stage="Production")
+    await md.set_stage("net@3", "Staging")
+    await md.set_stage("net@3", "Production", archive_others=True)
+    assert (await md.rollback("net", stage="Production")).after_name == "net@50"

@@ -96,3 +96,19 @@ def test_the_top_level_functions_follow_an_alias(md, where, store, monkeypatch):
     assert synod.rollback("net@production", **where).revision == synod.promotions("net", **where)[0].revision
     assert next(moves).action == "rollback"
     moves.close()
+
+
+def test_the_number_of_a_version_as_text_names_no_other_artifact(md):
+    version = md.publish(md.draft("model", "net"))
+    serial = str(version.id % (1 << SERIAL_BITS))
+    for call in (md.archive, lambda ref: md.set_stage(ref, "Production")):
+        with pytest.raises(NotFound):
+            call(serial)
+    md.alias("best", serial)  # as `synod md alias` has always read it
+    assert md.get(f"#{serial}") == md.lookup(serial) == md.resolve("best") == version
+
+
+def test_a_model_that_is_named_after_a_run_does_not_hide_it(md, where):
+    with synod.start_run(params={"lr": 1}, **where) as run:
+        model = md.publish(md.draft("model", run.mlflow_id))
+    assert (md.get(run.mlflow_id).id, md.resolve(run.mlflow_id)) == (run.id, model)

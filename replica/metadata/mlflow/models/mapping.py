@@ -10,12 +10,12 @@
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Iterable, Mapping
 from typing import Any, Final, TypeVar
 
 import msgspec
 
+from replica.metadata.assets.aliases import PORTABLE_WORD, RESERVED_WORD
 from replica.metadata.assets.renaming import RETIRED
 from replica.metadata.assets.stages import STAGES, stage_of
 from replica.metadata.identifiers import MODEL_PREFIX
@@ -39,9 +39,6 @@ VERSIONS_TAG: Final = "mlflow.modelVersions"
 
 MODEL_NAME_BYTES_MAX: Final = NAME_BYTES_MAX - 64
 ALIAS_CHARACTERS_MAX: Final = 255
-
-_ALIAS: Final = re.compile(r"[\w-]+")
-_RESERVED_ALIAS: Final = re.compile(r"v?\d+|latest", re.IGNORECASE)
 
 
 class VersionDetails(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -169,9 +166,9 @@ def validate_new_model_name(name: str) -> str:
 
 def validate_alias(name: str, alias: str, *, new: bool = False) -> str:
     """Return the native alias of a model's alias. Raises `MlflowError`."""
-    if not _ALIAS.fullmatch(validate_length("An alias", alias, ALIAS_CHARACTERS_MAX)):
+    if not PORTABLE_WORD.fullmatch(validate_length("An alias", alias, ALIAS_CHARACTERS_MAX)):
         raise invalid(f"Invalid alias name {alias!r}: use only letters, digits, underscores and dashes.")
-    if new and _RESERVED_ALIAS.fullmatch(alias):
+    if new and RESERVED_WORD.fullmatch(alias):
         raise invalid(f"The alias name {alias!r} is reserved, because it reads as a version.")
     return validate_alias_length(name, alias)
 

@@ -95,6 +95,7 @@ def test_masking_can_be_switched_off_for_a_run_or_a_call(lab):
 def test_hyperparameters_that_are_named_like_secrets_are_kept(caplog):
     params = {"pooling_token": "cls", "instance_token": "sks", "model.trueToken": "yes", "query_token": "[unused0]"}
     params |= {"n_secrets": 3, "num_passwords": 14344391, "loss.lambda_secret": 0.5, "weight_secret": 1e-5}
+    params |= {"lambda_secret": 1000.0}
     params |= {"argv": ["--n-secrets", "3", "--pooling_token=cls"], "text": "lambda_secret=0.5 no_token='no'"}
     assert validate_params(params) == params
     assert not caplog.messages
