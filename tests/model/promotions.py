@@ -46,7 +46,7 @@ def roll_back(model, registered, pointer):
     if pointer in STAGES:
         current, origins = target_of(registered, pointer), dict(reversed(history.entries[first_entry:]))
         for version in registered.versions:
-            displaced = version.number > earlier.number or version is current
+            displaced = version.number > earlier.number or (version is current and version in origins)
             if displaced and version.state == PUBLISHED and version.stage == pointer:
                 version.set_stage(origins.get(version, "None"))
         earlier.set_stage(pointer)

@@ -70,7 +70,7 @@ async def test_the_history_page_rolls_back_only_what_it_showed(console, versions
         await change(console, f"/change/{version}/alias", alias="a b@<b>")
     await change(console, f"/change/{versions[0]}/stage", stage="Production")
     page = await console.get("/promotions?name=a b")
-    assert names_in(page) == ["a b/Production", *["a b@&lt;b&gt;"] * 3]
+    assert names_in(page) == ["/Production", *["@&lt;b&gt;"] * 3]
     (action,) = re.findall(r'action="([^"]*/rollback)"', page.text)
     assert [(await change(console, action, name="a b@<b>")).status_code for _ in range(2)] == [303, 409]
     assert (await console.md.resolve("a b@<b>")).version == "2"
