@@ -11,12 +11,7 @@ from replica.metadata.lifecycle.experiments import ensure_experiment, experiment
 from replica.metadata.lifecycle.records import Begin
 from replica.metadata.lifecycle.states import write_run
 from replica.metadata.lifecycle.trash import revive_experiments
-from replica.metadata.model import (
-    EXPERIMENT,
-    RUNNING,
-    Execution,
-    is_deleted,
-)
+from replica.metadata.model import EXPERIMENT, RUNNING, Execution, is_deleted
 from replica.metadata.objects.writer import new_object
 from replica.metadata.storage.transaction import TransactionBuilder
 
@@ -79,9 +74,7 @@ async def create_run(
             for inherited in await experiments_of(backend, txn, parent) if begin.inherits_experiments else ():
                 if inherited.id not in contexts and not is_deleted(inherited):
                     await backend.writer.link(txn, "member", created.id, inherited.id)
-        for tag, value in begin.tags.items():
-            if value is not None:
-                backend.tags.write_tag(txn, created.id, tag, None, value)
+        await backend.tags.write_tags(txn, created.id, begin.tags)
         if extend is not None:
             extend(txn, created.id)
         return created

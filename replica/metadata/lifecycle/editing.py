@@ -8,12 +8,7 @@ from msgspec.structs import replace
 
 from replica.metadata.backend import Backend
 from replica.metadata.identifiers import artifact_uri_of, mlflow_experiment_id
-from replica.metadata.lifecycle.experiments import (
-    ensure_experiment,
-    read_experiment,
-    require_active,
-    write_membership,
-)
+from replica.metadata.lifecycle.experiments import ensure_experiment, read_experiment, require_active, write_membership
 from replica.metadata.lifecycle.states import read_run
 from replica.metadata.model import ARTIFACT_URI, EXPERIMENT
 from replica.metadata.properties import validate_name

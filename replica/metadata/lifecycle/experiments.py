@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from replica.client import KeyValue
 from replica.metadata.backend import Backend
 from replica.metadata.errors import NotFound, WrongState
 from replica.metadata.identifiers import artifact_uri_of, mlflow_experiment_id
@@ -23,8 +22,9 @@ async def experiments_among(backend: Backend, ids: Iterable[int], revision: int)
     return {each.id: each for each in await backend.reader.read_stored(wanted, revision) if isinstance(each, Context)}
 
 
-async def experiments_at(backend: Backend, edges: Iterable[KeyValue], revision: int) -> list[Context]:
-    """Return the experiments that an object's ``member`` edges lead to, in id order."""
+async def read_experiments(backend: Backend, identity: int, revision: int) -> list[Context]:
+    """Return an object's experiments at a revision, in id order."""
+    (edges,) = await backend.db.fetch_prefixes([backend.keys.edges_of(identity, EdgeCode.CONTEXTS)], revision)
     return list((await experiments_among(backend, (trailing_id(edge.key) for edge in edges), revision)).values())
 
 
@@ -40,8 +40,7 @@ async def experiments_of(backend: Backend, txn: TransactionBuilder, identity: in
 
 async def read_artifact_uri(backend: Backend, run: Execution, revision: int) -> str:
     """Return the URI of the directory to which MLflow's clients upload a run's files."""
-    (edges,) = await backend.db.fetch_prefixes([backend.keys.edges_of(run.id, EdgeCode.CONTEXTS)], revision)
-    return artifact_uri_of(run, mlflow_experiment_id(*await experiments_at(backend, edges, revision)))
+    return artifact_uri_of(run, mlflow_experiment_id(*await read_experiments(backend, run.id, revision)))
 
 
 async def read_experiment(backend: Backend, txn: TransactionBuilder, identity: int) -> Context:

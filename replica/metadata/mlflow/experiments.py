@@ -4,27 +4,27 @@ from __future__ import annotations
 
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
 from typing import Any, Final, TypeVar
 from urllib.parse import unquote, urlparse
 
 import msgspec
 
-from replica.client import KeyValue
 from replica.metadata.backend import Backend
 from replica.metadata.errors import AlreadyExists, NotFound
 from replica.metadata.identifiers import DEFAULT_EXPERIMENT_ID, EXPERIMENT_PREFIX, mlflow_experiment_id
-from replica.metadata.lifecycle.experiments import experiments_among, experiments_at, read_experiment
+from replica.metadata.lifecycle.experiments import experiments_among, read_experiment
 from replica.metadata.mlflow import mapping
 from replica.metadata.mlflow.entities import ACTIVE, Experiment, Pair, ViewType, in_view
 from replica.metadata.mlflow.errors import MlflowError, already_exists, invalid, not_found
 from replica.metadata.mlflow.filters import ATTRIBUTE, TEXT, Grammar, parse_filter, parse_order_by
 from replica.metadata.mlflow.mapping import DEFAULT_EXPERIMENT_NAME
 from replica.metadata.mlflow.paging import paginate, validate_max_results
-from replica.metadata.mlflow.tags import split_tags, write_tags
 from replica.metadata.mlflow.validation import (
     EXPERIMENT_NAME_CHARACTERS_MAX,
     EXPERIMENT_TAG_CHARACTERS_MAX,
     LOCATION_CHARACTERS_MAX,
+    remove_tag,
     require,
     validate_length,
     validate_pairs,
@@ -141,10 +141,6 @@ class ExperimentStore:
             raise _missing_experiment(experiment_id)
         return experiment
 
-    async def id_among(self, edges: Sequence[KeyValue], revision: int) -> str:
-        """Return MLflow's id of an object's experiment, given its ``member`` edges. An experiment keeps its id."""
-        return mlflow_experiment_id(*await experiments_at(self._backend, edges, revision))
-
     async def among(self, ids: Sequence[int], revision: int) -> dict[int, Context]:
         """Return those of the objects that are experiments, by native id."""
         return await experiments_among(self._backend, ids, revision)
@@ -207,11 +203,11 @@ class ExperimentStore:
     async def set_tag(self, experiment_id: str, tag: Pair) -> None:
         """Set a tag of an active experiment. Raises `MlflowError`."""
         tags = validate_pairs("tag", [tag], EXPERIMENT_TAG_CHARACTERS_MAX)
-        await self._write_tags(experiment_id, tags)
+        await self._write_active(experiment_id, partial(self._backend.tags.write_tags, tags=tags))
 
     async def delete_tag(self, experiment_id: str, key: str) -> None:
         """Delete a tag of an active experiment. Raises `MlflowError`."""
-        await self._write_tags(experiment_id, {require("key", key): None})
+        await self._write_active(experiment_id, partial(remove_tag, self._backend, name=require("key", key)))
 
     async def search(
         self, source: str, order_by: Sequence[str], view: ViewType, max_results: int, token: str | None
@@ -271,7 +267,6 @@ class ExperimentStore:
     async def _create(self, fields: dict[str, Any], tags: Mapping[str, str], *, with_default: bool) -> Context:
         await self._backend.types.define_built_in(EXPERIMENT)
         serial = await self._db.serial()
-        first, *rest = split_tags(tags)
 
         async def build(txn: TransactionBuilder) -> Context:
             if with_default:  # so that it claims its name first, and is the older one
@@ -279,19 +274,19 @@ class ExperimentStore:
             typedef = await self._backend.types.type_in(txn, "context", EXPERIMENT)
             created = Context(id=typedef.number << SERIAL_BITS | serial, type=EXPERIMENT, **fields)
             await self._backend.writer.create(txn, typedef, created)
-            await write_tags(self._backend, txn, created.id, first)
+            await self._backend.tags.write_first(txn, created.id, tags)
             return created
 
         created = await self._db.transact("create experiment", build)
-        for batch in rest:
-            await self._backend.tags.tag(created.id, batch)
+        await self._backend.tags.write_others(created.id, tags)
         return created
 
-    async def _write_tags(self, experiment_id: str, tags: Mapping[str, str | None]) -> None:
-        async def write(txn: TransactionBuilder, experiment: Context) -> None:
-            await write_tags(self._backend, txn, require_active(experiment).id, tags)
-
-        await self.transact("tag", require("experiment_id", experiment_id), write)
+    async def _write_active(
+        self, experiment_id: str, write: Callable[[TransactionBuilder, int], Awaitable[None]]
+    ) -> None:
+        await self.transact(
+            "tag", require("experiment_id", experiment_id), lambda txn, found: write(txn, require_active(found).id)
+        )
 
 
 def _missing_experiment(experiment_id: str) -> MlflowError:

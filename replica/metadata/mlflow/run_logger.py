@@ -26,13 +26,13 @@ from replica.metadata.mlflow.errors import MlflowError, invalid, not_found
 from replica.metadata.mlflow.mapping import PARENT_TAG, RUN_NAME_TAG, SPELLING
 from replica.metadata.mlflow.models.logged import LoggedModelStore, to_series
 from replica.metadata.mlflow.runs import RunStore, validate_tag_names
-from replica.metadata.mlflow.tags import TRANSACTION_CHARACTERS, split_tags, write_tags
 from replica.metadata.mlflow.validation import (
     BATCH_ENTITIES_MAX,
     BATCH_PARAMS_MAX,
     BATCH_TAGS_MAX,
     PARAM_CHARACTERS_MAX,
     TAG_CHARACTERS_MAX,
+    remove_tag,
     require,
     truncate_pairs,
     validate_count,
@@ -43,7 +43,7 @@ from replica.metadata.mlflow.validation import (
 from replica.metadata.model import DATASET_REFERENCE_TYPE, Artifact, EdgeKind, Execution, Point
 from replica.metadata.objects.params import decode_param, write_params
 from replica.metadata.objects.spellings import format_param, parse_param, spelling_of
-from replica.metadata.objects.tags import TAG_BYTES_MAX, decode_tag
+from replica.metadata.objects.tags import TAG_BYTES_MAX, TRANSACTION_CHARACTERS, decode_tag, split_tags
 from replica.metadata.objects.writer import new_object
 from replica.metadata.storage.transaction import OPERATIONS_MAX, TransactionBuilder
 
@@ -169,7 +169,7 @@ class RunLogger:
         if new := await self._new_params(txn, run.id, params):
             write_params(self._db, txn, run.id, {name: parse_param(new[name]) for name in new})
             spellings = {SPELLING + name: text for name, text in new.items() if spelling_of(text)}
-            await write_tags(self._backend, txn, run.id, spellings)
+            await self._backend.tags.write_tags(txn, run.id, spellings)
 
     async def _write_tags(self, tags: Mapping[str, str], txn: TransactionBuilder, run: Execution) -> None:
         stored = dict(tags)
@@ -177,7 +177,7 @@ class RunLogger:
             await self._backend.writer.replace(txn, run, msgspec.structs.replace(run, name=name))
         if PARENT_TAG in stored:
             await self._runs.write_parent(txn, run.id, stored[PARENT_TAG])
-        await write_tags(self._backend, txn, run.id, stored)
+        await self._backend.tags.write_tags(txn, run.id, stored)
 
     async def delete_tag(self, run_id: str, key: str) -> None:
         """Delete a tag. The name of a run cannot be deleted, so that request has no effect. Raises `MlflowError`."""
@@ -186,7 +186,7 @@ class RunLogger:
         async def write(txn: TransactionBuilder, run: Execution) -> None:
             derived = key == RUN_NAME_TAG or (key == PARENT_TAG and await self._runs.write_parent(txn, run.id, None))
             if not derived or await txn.get(self._keys.tag(run.id, key)) is not None:
-                await write_tags(self._backend, txn, run.id, {key: None})
+                await remove_tag(self._backend, txn, run.id, key)
 
         await self._transact("tag", run_id, write)
 
@@ -203,7 +203,7 @@ class RunLogger:
                 raise invalid(f"The tag {MODEL_HISTORY_TAG} is not a JSON list: delete it first.")
             if entry not in history:
                 text = validate_length(f"The tag {MODEL_HISTORY_TAG}", json.dumps([*history, entry]), TAG_BYTES_MAX)
-                await write_tags(self._backend, txn, run.id, {MODEL_HISTORY_TAG: text})
+                await self._backend.tags.write_tags(txn, run.id, {MODEL_HISTORY_TAG: text})
 
         await self._transact("tag", run_id, write)
 

@@ -26,14 +26,7 @@ from replica.metadata.mlflow.entities import (
 )
 from replica.metadata.mlflow.mapping import PARENT_TAG, RUN_NAME_TAG, SPELLING
 from replica.metadata.mlflow.runs import RunStore, missing_run
-from replica.metadata.model import (
-    EXPERIMENT,
-    LOGGED_MODEL_TYPE,
-    AnyObject,
-    Artifact,
-    Context,
-    Execution,
-)
+from replica.metadata.model import EXPERIMENT, LOGGED_MODEL_TYPE, AnyObject, Artifact, Context, Execution
 from replica.metadata.objects.params import decode_param
 from replica.metadata.objects.spellings import format_param
 from replica.metadata.objects.tags import decode_tag_pair

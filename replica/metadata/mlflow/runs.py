@@ -20,7 +20,7 @@ from replica.metadata.identifiers import (
     padded_native_id,
 )
 from replica.metadata.lifecycle import editing, trash
-from replica.metadata.lifecycle.experiments import experiments_of
+from replica.metadata.lifecycle.experiments import experiments_of, read_experiments
 from replica.metadata.lifecycle.states import UNLEASED, report_state, write_run
 from replica.metadata.metrics.appender import RelatedKeys
 from replica.metadata.mlflow import mapping
@@ -28,7 +28,6 @@ from replica.metadata.mlflow.entities import ACTIVE, Pair, Run, RunData, RunInfo
 from replica.metadata.mlflow.errors import MlflowError, already_exists, invalid, not_found
 from replica.metadata.mlflow.experiments import ExperimentStore, normalize_id, require_active
 from replica.metadata.mlflow.mapping import PARENT_TAG, RUN_NAME_TAG, SPELLING
-from replica.metadata.mlflow.tags import split_tags, write_tags
 from replica.metadata.mlflow.validation import (
     KEY_CHARACTERS_MAX,
     TAG_CHARACTERS_MAX,
@@ -52,7 +51,6 @@ from replica.metadata.model import (
 from replica.metadata.properties import merge_properties, validate_name
 from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.database import reclaiming
-from replica.metadata.storage.keys import EdgeCode
 from replica.metadata.storage.transaction import TransactionBuilder
 
 IDS_CACHED_MAX: Final = 10_000
@@ -110,8 +108,7 @@ class RunStore:
 
     async def describe(self, run: Execution, revision: int) -> RunInfo:
         """Return the attributes of an execution."""
-        (edges,) = await self._db.fetch_prefixes([self._keys.edges_of(run.id, EdgeCode.CONTEXTS)], revision)
-        return mapping.to_run_info(run, await self._experiments.id_among(edges, revision))
+        return mapping.to_run_info(run, mlflow_experiment_id(*await read_experiments(self._backend, run.id, revision)))
 
     async def find_for_update(
         self, txn: TransactionBuilder, run_id: str, related: RelatedKeys | None = None
@@ -253,7 +250,6 @@ class RunStore:
     ) -> Execution:
         await self._backend.types.define_built_in(RUN_TYPE)
         serial = await self._db.serial()
-        first, *rest = split_tags(tags)
 
         async def write(txn: TransactionBuilder, experiment: Context) -> Execution:
             fields = mapping.run_fields(describe(experiment), deleted_time)
@@ -261,15 +257,14 @@ class RunStore:
             created = Execution(id=typedef.number << SERIAL_BITS | serial, type=RUN_TYPE, **fields)
             await write_run(self._backend, txn, None, created, lease=UNLEASED)
             await self._backend.writer.link(txn, "member", created.id, experiment.id)
-            await write_tags(self._backend, txn, created.id, first)
+            await self._backend.tags.write_first(txn, created.id, tags)
             if PARENT_TAG in tags:
                 await self.write_parent(txn, created.id, tags[PARENT_TAG])
             return created
 
         created = await self._experiments.transact("create run", experiment_id, write)
         self._remember(mlflow_run_id(created), created.id)
-        for batch in rest:
-            await self._backend.tags.tag(created.id, batch)
+        await self._backend.tags.write_others(created.id, tags)
         return created
 
 

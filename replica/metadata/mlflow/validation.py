@@ -7,8 +7,10 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
+from replica.metadata.backend import Backend
 from replica.metadata.mlflow.entities import Pair
-from replica.metadata.mlflow.errors import invalid
+from replica.metadata.mlflow.errors import invalid, not_found
+from replica.metadata.storage.transaction import TransactionBuilder
 
 KEY_CHARACTERS_MAX: Final = 250
 PARAM_CHARACTERS_MAX: Final = 6000
@@ -74,3 +76,10 @@ def validate_time(what: str, time_ms: int, least: int = -TIME_MAX) -> int:
     if not least <= time_ms <= TIME_MAX:
         raise invalid(f"Invalid value {time_ms} for parameter '{what}': it must be from {least} to {TIME_MAX}.")
     return time_ms
+
+
+async def remove_tag(backend: Backend, txn: TransactionBuilder, identity: int, name: str) -> None:
+    """Add the removal of a tag to a transaction. Raises `MlflowError` if the object lacks it."""
+    if await txn.get(backend.keys.tag(identity, name)) is None:
+        raise not_found(f"No tag with name: {name[:250]}.")
+    await backend.tags.write_tags(txn, identity, {name: None})

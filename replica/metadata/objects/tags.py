@@ -7,7 +7,7 @@ key, so writers of different tags do not conflict.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Final
+from typing import Final, TypeVar
 
 import msgspec
 
@@ -32,12 +32,19 @@ PROMPT_CHARACTERS_MAX: Final = 100_000
 TAGS_MAX: Final = 64
 """Maximum number of tags in one call."""
 
+V = TypeVar("V")
+
+TRANSACTION_TAGS: Final = 40
+"""Tags in one transaction. Each takes up to four operations, and up to 80 kB."""
+
+TRANSACTION_CHARACTERS: Final = 200_000
+
 _tags = msgspec.msgpack.Decoder(tuple[str, str])
 decode_tag_pair: Final = _tags.decode
 
 
 class TagStore:
-    """Reads and writes tags. ``on_stage`` adds to each transaction of `tag` that changes the tag of a model's stage."""
+    """Reads and writes tags. ``on_stage`` adds to each transaction that changes the tag of a model's stage."""
 
     def __init__(
         self, db: Database, on_stage: Callable[[TransactionBuilder, int, str | None, str | None], Awaitable[None]]
@@ -57,15 +64,30 @@ class TagStore:
 
         async def build(txn: TransactionBuilder) -> None:
             await txn.require_object(self._keys, identity)
-            for name, value in wanted.items():
-                before = decode_tag(await txn.get(self._keys.tag(identity, name)))
-                if before != value:
-                    self.write_tag(txn, identity, name, before, value)
-                    txn.touched[identity] = None
-                    if name == MODEL_STAGE_TAG:
-                        await self._on_stage(txn, identity, before, value)
+            await self.write_tags(txn, identity, wanted)
 
         await self._db.transact("tag", build, prefetch=[self._keys.tag(identity, name) for name in wanted])
+
+    async def write_tags(self, txn: TransactionBuilder, identity: int, tags: Mapping[str, str | None]) -> None:
+        """Add the tags that differ to a transaction; None removes one. They must fit, as one of `split_tags` does."""
+        keys = {} if identity in txn.created else {name: self._keys.tag(identity, name) for name in tags}
+        await txn.prefetch(keys.values())
+        for name, value in tags.items():
+            before = decode_tag(await txn.get(keys[name])) if keys else None
+            if before != value:
+                self.write_tag(txn, identity, name, before, value)
+                txn.touched[identity] = None
+                if name == MODEL_STAGE_TAG and keys:
+                    await self._on_stage(txn, identity, before, value)
+
+    async def write_first(self, txn: TransactionBuilder, identity: int, tags: Mapping[str, str | None]) -> None:
+        """Add as many of any number of tags to a transaction as fit."""
+        await self.write_tags(txn, identity, split_tags(tags)[0])
+
+    async def write_others(self, identity: int, tags: Mapping[str, str | None]) -> None:
+        """Write the tags that `write_first` left, after its transaction has committed."""
+        for batch in split_tags(tags)[1:]:
+            await self.tag(identity, batch)
 
     def write_tag(
         self, txn: TransactionBuilder, identity: int, name: str, before: str | None, after: str | None
@@ -89,6 +111,19 @@ class TagStore:
         """Return the tags of many objects at a revision."""
         read = await self._db.fetch_prefixes([self._keys.tags_of(each) for each in ids], revision)
         return {each: decode_tags(items) for each, items in zip(ids, read, strict=True)}
+
+
+def split_tags(tags: Mapping[str, V]) -> list[dict[str, V]]:
+    """Split tags or parameters into at least one batch, each of which fits a transaction."""
+    batches: list[dict[str, V]] = [{}]
+    size = 0
+    for name, value in tags.items():
+        if len(batches[-1]) == TRANSACTION_TAGS or size > TRANSACTION_CHARACTERS:
+            batches.append({})
+            size = 0
+        batches[-1][name] = value
+        size += len(str(value))
+    return batches
 
 
 def decode_tags(items: Sequence[KeyValue]) -> dict[str, str]:

@@ -25,12 +25,7 @@ from typing import Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
-from replica.atomic_files import (
-    AtomicFile,
-    flush_directory,
-    flush_path,
-    write_locked,
-)
+from replica.atomic_files import AtomicFile, flush_directory, flush_path, write_locked
 from replica.client.forking import GUARD
 from replica.metadata.errors import WrongLayout
 from replica.metadata.lifecycle.records import FORMATS, Header

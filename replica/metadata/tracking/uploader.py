@@ -23,16 +23,11 @@ from replica.metadata.lifecycle.attempts import AttemptStarter
 from replica.metadata.lifecycle.creation import built_in_types, create_run, prepare_run
 from replica.metadata.lifecycle.outputs import Publication
 from replica.metadata.lifecycle.records import ERROR_CHARACTERS_MAX, End, Header
-from replica.metadata.lifecycle.states import (
-    require_owned_run,
-    run_keys,
-    write_result,
-)
+from replica.metadata.lifecycle.states import require_owned_run, run_keys, write_result
 from replica.metadata.metrics.appender import WriterCursor
 from replica.metadata.model import COMPLETE, FAILED, FILE_TYPE, MODEL_TYPE, AnyObject, Artifact, Execution
 from replica.metadata.objects import staging
 from replica.metadata.objects.params import write_params
-from replica.metadata.objects.tags import decode_tag
 from replica.metadata.space.checkpoints import superseded
 from replica.metadata.space.deleter import default_policy, delete_selection
 from replica.metadata.space.planner import Scope
@@ -372,9 +367,7 @@ class Uploader:
                 case Params(values):
                     write_params(backend.db, txn, run, values)
                 case Tags(values):
-                    for name, value in values.items():
-                        before = decode_tag(await txn.get(backend.keys.tag(run, name)))
-                        backend.tags.write_tag(txn, run, name, before, value)
+                    await backend.tags.write_tags(txn, run, values)
                 case Input(ref, role):
                     used = ref if isinstance(ref, int) else (await backend.resolver.resolve(ref, at=txn.revision)).id
                     await backend.types.expect_kind(used, "artifact")

@@ -13,6 +13,7 @@ import msgspec
 from replica.metadata.backend import Backend
 from replica.metadata.errors import NotFound, WrongState
 from replica.metadata.identifiers import MODEL_PREFIX, mlflow_experiment_id
+from replica.metadata.lifecycle.experiments import read_experiments
 from replica.metadata.mlflow.entities import Metric, Pair, json_number
 from replica.metadata.mlflow.errors import MlflowError, invalid, not_found
 from replica.metadata.mlflow.experiments import ExperimentStore, require_active
@@ -21,9 +22,7 @@ from replica.metadata.mlflow.models import mapping
 from replica.metadata.mlflow.models.entities import LoggedModel, LoggedModelData, LoggedModelInfo, ModelStatus
 from replica.metadata.mlflow.models.locations import Locations
 from replica.metadata.mlflow.models.mapping import LoggedDetails
-from replica.metadata.mlflow.models.tags import write_first_tags, write_other_tags
-from replica.metadata.mlflow.tags import split_tags, write_tags
-from replica.metadata.mlflow.validation import validate_count, validate_length
+from replica.metadata.mlflow.validation import remove_tag, validate_count, validate_length
 from replica.metadata.model import (
     DELETED_PROPERTY,
     LIVE,
@@ -37,6 +36,7 @@ from replica.metadata.model import (
 )
 from replica.metadata.objects.params import PARAMS_MAX, VALUE_BYTES_MAX, decode_param, read_params, write_params
 from replica.metadata.objects.spellings import parse_param, spelling_of
+from replica.metadata.objects.tags import split_tags
 from replica.metadata.objects.writer import new_object, updated_object
 from replica.metadata.properties import validate_name
 from replica.metadata.storage.keys import EdgeCode, trailing_id
@@ -96,12 +96,12 @@ class LoggedModelStore:
             )
             await self._backend.writer.create(txn, typedef, created)
             await self._backend.writer.link(txn, "member", created.id, experiment.id)
-            await write_first_tags(self._backend, txn, created.id, native_tags)
+            await self._backend.tags.write_first(txn, created.id, native_tags)
             await self._add_params(first_params, txn, created.id)
             return created
 
         created = await self._experiments.transact("create logged model", experiment_id, write)
-        await write_other_tags(self._backend, created.id, native_tags)
+        await self._backend.tags.write_others(created.id, native_tags)
         for batch in other_params:
             await self.write_params(created.id, batch)
         return (await self.describe([created], self._db.newest_revision))[0]
@@ -123,9 +123,7 @@ class LoggedModelStore:
     async def _is_deleted(self, model: Artifact, at: int | None) -> bool:
         """Return True if a model or its experiment is deleted."""
         revision = await self._db.revision() if at is None else at
-        (edges,) = await self._db.fetch_prefixes([self._db.keys.edges_of(model.id, EdgeCode.CONTEXTS)], revision)
-        experiments = await self._experiments.among([trailing_id(item.key) for item in edges], revision)
-        return is_deleted(model) or any(map(is_deleted, experiments.values()))
+        return is_deleted(model) or any(map(is_deleted, await read_experiments(self._backend, model.id, revision)))
 
     async def info(self, model_id: str, at: int | None = None) -> LoggedModelInfo:
         """Return the attributes of a model that is not deleted, without its tags and experiment."""
@@ -209,13 +207,13 @@ class LoggedModelStore:
     async def set_tags(self, model_id: str, tags: Sequence[Pair]) -> None:
         """Set tags."""
         for batch in split_tags(mapping.validate_tag_sizes(tags)):
-            await self._transact("tag", model_id, partial(write_tags, self._backend, tags=batch))
+            await self._transact("tag", model_id, partial(self._backend.tags.write_tags, tags=batch))
 
     async def delete_tag(self, model_id: str, key: str) -> None:
         """Remove a tag that the model has."""
         if mapping.is_reserved_tag(key):
             raise not_found(f"No tag with key {key!r} found for model with ID {model_id!r}.")
-        await self._transact("tag", model_id, partial(write_tags, self._backend, tags={key: None}))
+        await self._transact("tag", model_id, partial(remove_tag, self._backend, name=key))
 
     async def log_params(self, model_id: str, params: Sequence[Pair]) -> None:
         """Add parameters. One that the model has must keep its value."""

@@ -24,13 +24,7 @@ from replica.metadata.mlflow.errors import invalid
 from replica.metadata.mlflow.mapping import SPELLING
 from replica.metadata.mlflow.models.entities import LoggedModelInfo, ModelStatus, ModelVersion
 from replica.metadata.mlflow.validation import validate_length, validate_pairs
-from replica.metadata.model import (
-    DESCRIPTION_TAG,
-    DETAILS_PROPERTY,
-    MODEL_STAGE_TAG,
-    NAME_BYTES_MAX,
-    Artifact,
-)
+from replica.metadata.model import DESCRIPTION_TAG, DETAILS_PROPERTY, MODEL_STAGE_TAG, NAME_BYTES_MAX, Artifact
 from replica.metadata.objects.tags import PROMPT_CHARACTERS_MAX, TAG_BYTES_MAX, tag_bytes_max
 
 PROMPT_TAG: Final = "mlflow.prompt.is_prompt"

@@ -15,15 +15,7 @@ from replica.metadata.mlflow.models import mapping
 from replica.metadata.mlflow.models.entities import Alias, ModelVersion, RegisteredModel
 from replica.metadata.mlflow.models.locations import Locations
 from replica.metadata.mlflow.models.mapping import VersionDetails
-from replica.metadata.model import (
-    ARCHIVED,
-    DESCRIPTION_TAG,
-    PUBLISHED,
-    PURGED,
-    Artifact,
-    Asset,
-    Execution,
-)
+from replica.metadata.model import ARCHIVED, DESCRIPTION_TAG, PUBLISHED, PURGED, Artifact, Asset, Execution
 from replica.metadata.storage.file_paths import parse_path
 from replica.metadata.storage.keys import EdgeCode
 

@@ -10,7 +10,6 @@ from replica.metadata.mlflow.errors import already_exists, invalid
 from replica.metadata.mlflow.models import mapping
 from replica.metadata.mlflow.models.entities import RegisteredModel
 from replica.metadata.mlflow.models.reader import RegistryReader
-from replica.metadata.mlflow.models.tags import write_first_tags, write_other_tags
 from replica.metadata.model import Asset, Context, now_ms
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.store import AsyncMetadata
@@ -34,11 +33,11 @@ class RegisteredModelStore:
             await self._require_free(txn, name)
             asset = await self._backend.assets.ensure_asset(txn, "model", name, await self._db.serial())
             context = await self._models.touch(txn, asset, now_ms())
-            await write_first_tags(self._backend, txn, context.id, native_tags)
+            await self._backend.tags.write_first(txn, context.id, native_tags)
             return context
 
         context = await self._models.transact("create registered model", build)
-        await write_other_tags(self._backend, context.id, native_tags)
+        await self._backend.tags.write_others(context.id, native_tags)
         return await self._reader.model(name, self._db.newest_revision)
 
     async def update(self, name: str, description: str) -> RegisteredModel:
@@ -108,7 +107,7 @@ class RegisteredModelStore:
     async def _tag(self, name: str, tags: Mapping[str, str | None], time_ms: int | None) -> None:
         async def build(txn: TransactionBuilder) -> None:
             context = await self._models.touch(txn, await self.read_for_update(txn, name), time_ms)
-            await write_first_tags(self._backend, txn, context.id, tags)
+            await self._backend.tags.write_first(txn, context.id, tags)
 
         await self._models.transact("tag", build)
 

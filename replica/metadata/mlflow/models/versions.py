@@ -18,7 +18,6 @@ from replica.metadata.mlflow.models.logged import LoggedModelStore
 from replica.metadata.mlflow.models.reader import RegistryReader
 from replica.metadata.mlflow.models.registered import RegisteredModelStore
 from replica.metadata.mlflow.models.sources import SourceResolver, prompt_source
-from replica.metadata.mlflow.models.tags import write_first_tags, write_other_tags
 from replica.metadata.mlflow.runs import RunStore
 from replica.metadata.model import DESCRIPTION_TAG, Artifact, Asset, now_ms
 from replica.metadata.objects.tags import TAG_BYTES_MAX, decode_tag
@@ -82,7 +81,7 @@ class ModelVersionStore:
             properties = mapping.details_property(details)
             created = await assets.add_version(txn, asset, logged, uri=found.files, properties=properties)
             created = await assets.rewrite(txn, created, update_time_ms=created.create_time_ms)
-            await write_first_tags(self._backend, txn, created.id, native_tags)
+            await self._backend.tags.write_first(txn, created.id, native_tags)
             if run is not None:
                 await self._backend.writer.link(txn, "output", run.id, created.id, "model")
             for identity in logged:
@@ -91,7 +90,7 @@ class ModelVersionStore:
 
         async with self._numbering:
             created, details = await self._models.transact("create model version", build)
-        await write_other_tags(self._backend, created.id, native_tags)
+        await self._backend.tags.write_others(created.id, native_tags)
         return mapping.to_version(name, created, details, native_tags)
 
     async def update(self, name: str, number: str, description: str | None) -> ModelVersion:
@@ -139,7 +138,7 @@ class ModelVersionStore:
     async def _tag(self, name: str, number: str, tags: Mapping[str, str | None], time_ms: int | None) -> None:
         async def build(txn: TransactionBuilder) -> None:
             _, version = await self._read_for_update(txn, name, number)
-            await write_first_tags(self._backend, txn, version.id, tags)
+            await self._backend.tags.write_first(txn, version.id, tags)
             if time_ms is not None:
                 await self._backend.assets.rewrite(txn, version, update_time_ms=time_ms)
 

@@ -14,7 +14,7 @@ from typing import Any, Final, TypeAlias
 import msgspec
 from msgspec.structs import replace
 
-from replica.metadata.mlflow.tags import split_tags
+from replica.metadata.objects.tags import split_tags
 from replica.metadata.transfer.mlflow.job import ImportJob, fingerprint
 
 Fields: TypeAlias = Mapping[str, Any]

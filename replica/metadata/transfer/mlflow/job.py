@@ -18,9 +18,8 @@ from replica.metadata.metrics.series import STEP_MAX
 from replica.metadata.metrics.summaries import point_order
 from replica.metadata.mlflow import MlflowStore
 from replica.metadata.mlflow.models.mapping import is_reserved_tag
-from replica.metadata.mlflow.tags import split_tags
 from replica.metadata.model import NAME_BYTES_MAX, SERIAL_BITS, AnyObject, Artifact, Context, EdgeKind, Execution, Point
-from replica.metadata.objects.tags import TAG_BYTES_MAX, tag_bytes_max
+from replica.metadata.objects.tags import TAG_BYTES_MAX, split_tags, tag_bytes_max
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.transfer.mlflow.schema import DERIVED_TABLES
 from replica.metadata.transfer.mlflow.source import SourceDatabase
