@@ -97,8 +97,8 @@ READS = {
 WRITES = {
     "POST experiments/create": Sample(1, 3, {"name": "$name-created", "tags": [TAG]}),
     "POST experiments/update": Sample(1, 3, EXPERIMENT | {"new_name": "$name-renamed"}),
-    "POST experiments/delete": Sample(3, 12, EXPERIMENT),
-    "POST experiments/restore": Sample(3, 12, EXPERIMENT, after="POST experiments/delete"),
+    "POST experiments/delete": Sample(3, 15, EXPERIMENT),
+    "POST experiments/restore": Sample(3, 15, EXPERIMENT, after="POST experiments/delete"),
     "POST experiments/set-experiment-tag": Sample(1, 4, EXPERIMENT | TAG),
     "POST experiments/delete-experiment-tag": Sample(1, 4, EXPERIMENT | TAG),
     "POST runs/create": Sample(
