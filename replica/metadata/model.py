@@ -77,6 +77,9 @@ ARTIFACT_URI: Final = "mlflow.artifact_uri"
 LATE_PROPERTY: Final = RESERVED + "late_attempt"
 """The custom property of an output that arrived after its attempt's successor: the start time of that attempt."""
 
+LOGGED_PROPERTY: Final = RESERVED + "logged_time"
+"""The custom property of a file that may be a shard of a checkpoint: when it was logged, in seconds since the epoch."""
+
 MODEL_STAGE_TAG: Final = RESERVED + "stage"
 """The tag of a model version that is in staging or production."""
 

@@ -99,7 +99,7 @@ def _apply(model, attempt, record):
             if keep:
                 model.prune_versions(run, keep, name)
         case ("end", state) if run.unfinished:
-            if state == COMPLETE and run.deleted and not run.leased:
+            if run.deleted and not run.leased:
                 run.revive()  # it was deleted while it looked like a failure
             run.end(state)
 

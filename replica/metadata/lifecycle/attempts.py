@@ -24,7 +24,7 @@ from replica.metadata.lifecycle.creation import create_run
 from replica.metadata.lifecycle.records import Header, Launch
 from replica.metadata.lifecycle.resume import NO_FENCE, next_step, resume_run
 from replica.metadata.lifecycle.states import require_fence
-from replica.metadata.model import DELETED_PROPERTY, AnyObject, Artifact, Execution, late_attempt, now_ms
+from replica.metadata.model import DELETED_PROPERTY, PURGED, AnyObject, Artifact, Execution, late_attempt, now_ms
 from replica.metadata.objects import staging
 from replica.metadata.storage.codec import encode
 from replica.metadata.storage.transaction import TransactionBuilder
@@ -69,8 +69,8 @@ async def read_attempts(backend: Backend, identity: int, revision: int) -> list[
 
 async def is_resumed_since_deletion(backend: Backend, run: Execution, revision: int) -> bool:
     """Return True if a job has resumed a run after the time of its soft deletion, as a client of 0.4.0 can."""
-    deleted_ms, resumptions = run.custom[DELETED_PROPERTY], (await read_attempts(backend, run.id, revision))[1:]
-    return isinstance(deleted_ms, int) and any(attempt.time_ms > deleted_ms for attempt in resumptions)
+    deleted_ms, attempts = run.custom[DELETED_PROPERTY], await read_attempts(backend, run.id, revision)
+    return isinstance(deleted_ms, int) and any(each.time_ms > deleted_ms for each in attempts if each.fence != NO_FENCE)
 
 
 async def find_run(backend: Backend, ref: int | str) -> tuple[AnyObject | None, int]:
@@ -112,7 +112,7 @@ def place_late_outputs(
     fences = [each.fence for each in later if each.fence is not None and each.fence != SUPERSEDED]
     superseded_at = min(fences, default=math.inf)
     earliest_ms, bounds_ms, newer = own.time_ms, [], []
-    for output in outputs:
+    for output in (each for each in outputs if each.state != PURGED):  # a purge erases the attempt
         attempt_ms = late_attempt(output)
         if attempt_ms > own.time_ms if attempt_ms else output.created > superseded_at:
             newer.append(output)

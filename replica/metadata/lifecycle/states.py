@@ -12,6 +12,7 @@ from replica.metadata.lifecycle.records import End, Header
 from replica.metadata.lifecycle.trash import revive
 from replica.metadata.model import (
     COMPLETE,
+    DELETED_PROPERTY,
     END_TIME,
     FAILED,
     LEASE_ENDED,
@@ -117,8 +118,10 @@ async def write_result(
     typedef = await backend.types.type_in(txn, "execution", before.type)
     changes = {"properties": properties, "custom": end.custom}
     after = updated_object(typedef, before, changes, state=end.state, error=end.error)
-    if end.state == COMPLETE and is_deleted(before) and not await _is_leased(backend, txn, before):
-        after = await revive(backend, txn, after)  # it looked like a failure until now
+    deleted_ms = before.custom.get(DELETED_PROPERTY)
+    outlived_deletion = isinstance(deleted_ms, int) and (end.state == COMPLETE or end.time_ms >= deleted_ms)
+    if outlived_deletion and not await _is_leased(backend, txn, before):
+        after = await revive(backend, txn, after)  # it was deleted while it looked like a failure
     await write_state(backend, txn, before, after, time_ms=end.time_ms)
     return True
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from fnmatch import fnmatchcase
 
-from replica.metadata.model import FILE_TYPE, MODEL_TYPE, PURGED, Artifact, late_attempt
+from replica.metadata.model import FILE_TYPE, LOGGED_PROPERTY, MODEL_TYPE, PURGED, Artifact, late_attempt
 from replica.metadata.storage.file_paths import enclosing_paths
 
 
@@ -30,9 +30,16 @@ def superseded(outputs: Iterable[Artifact], keep: int, pattern: str | None) -> l
         in_order = [output for output in by_time if not late_attempt(output)]
         commits = iter(sorted(in_order, key=lambda output: output.created if output.asset else output.revision))
         by_commit = [output if late_attempt(output) else next(commits) for output in by_time]
-        kept = _last(by_time, keep, pattern) | _last(by_commit, keep, pattern)
+        # The backlog of one rank may arrive after another rank's last shards.
+        by_logging = sorted(by_time, key=_logged_time)
+        kept = {identity for order in (by_time, by_commit, by_logging) for identity in _last(order, keep, pattern)}
         ids += [output.id for output in by_time if output.id not in kept]
     return ids
+
+
+def _logged_time(output: Artifact) -> float:
+    logged = output.custom.get(LOGGED_PROPERTY)
+    return logged if isinstance(logged, float) else output.create_time_ms / 1000
 
 
 def _last(series: list[Artifact], keep: int, pattern: str | None) -> set[int]:

@@ -69,7 +69,7 @@ class RunManager:
             ttl_s: the run counts as failed after this long without a heartbeat.
             params: up to 10,000 parameters: a mapping, dataclass or argparse namespace, flattened to dotted names.
             reclaim: take the run back after the process was paused for longer than ``ttl_s``, unless it was resumed,
-                cancelled or deleted meanwhile.
+                cancelled or permanently deleted meanwhile.
             exit_timeout_s: how long the end of the block waits for an unreachable store (30 s) before it leaves the
                 result in the spool for ``synod md sync``.
             mask_secrets: store parameters such as ``hf_token`` as ``REDACTED``, with a warning.

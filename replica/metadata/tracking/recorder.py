@@ -21,7 +21,7 @@ from replica.metadata.lifecycle.records import Header
 from replica.metadata.metrics.names import flatten_metric
 from replica.metadata.metrics.points import validate_metric_name, validate_metric_value, validate_step
 from replica.metadata.metrics.series import STEP_MAX
-from replica.metadata.model import Ref
+from replica.metadata.model import LOGGED_PROPERTY, Ref
 from replica.metadata.objects.params import PARAMS_MAX, batches, flatten
 from replica.metadata.objects.tags import TAGS_MAX, validate_tags
 from replica.metadata.properties import validate_custom
@@ -193,7 +193,10 @@ class Recorder:
             if not isinstance(source, str | os.PathLike):
                 raise InvalidValue(f"a {type(source).__name__} needs a name, such as name='figure.png'")
             name = os.path.basename(os.path.abspath(source))
-        record = LoggedFile(validate_artifact_name(name), f"f-{uuid.uuid4().hex}")
+        name, attempt = validate_artifact_name(name), self.header.attempt
+        may_be_shard = attempt is not None and ("/" in name or attempt.launch.rank)
+        properties = {LOGGED_PROPERTY: time.time()} if may_be_shard else {}
+        record = LoggedFile(name, f"f-{uuid.uuid4().hex}", properties=properties)
         return self._file(source, record, keep, pattern, background=background)
 
     def store_model(

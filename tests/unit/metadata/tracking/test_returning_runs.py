@@ -90,6 +90,15 @@ def test_a_run_that_was_deleted_while_it_looked_dead_returns(lab, what, reclaims
     assert_survives(lab, run.id)
 
 
+def test_a_run_that_was_deleted_while_it_looked_dead_returns_when_it_is_preempted_later(lab):
+    run = lab.start()
+    expire_lease(lab, run)
+    delete(lab, "run")
+    run.log_artifact(b"a week of training", "final.pt")
+    run.finish(PREEMPTED)
+    assert_survives(lab, run.id)
+
+
 def test_the_deletion_of_a_live_run_stands(lab):
     with lab.start() as run:
         delete(lab, "run")
@@ -104,9 +113,10 @@ def test_a_deleted_run_that_is_complete_says_so(lab):
         lab.start()
 
 
-def test_gc_spares_a_run_that_an_earlier_release_resumed_after_its_deletion(lab):
-    lab.start().finish(PREEMPTED)
-    lab.start().finish()
+@pytest.mark.parametrize("key", [17, None])
+def test_gc_spares_a_run_that_an_earlier_release_resumed_after_its_deletion(lab, key):
+    lab.start(key=key).finish(PREEMPTED)
+    lab.start(key=None, resume=lab.run.id).finish()
     lab.md.update(lab.run, custom={DELETED_PROPERTY: 1})
     assert "resumed after" in lab.md.gc(grace_s=0).kept[lab.run.id]
 
