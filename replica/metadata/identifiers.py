@@ -19,11 +19,6 @@ PROXY: Final = "mlflow-artifacts:/"
 _PADDED_ID: Final = re.compile(r"0{16}[0-7][0-9a-f]{15}")
 
 
-def mlflow_run_id(run: Execution) -> str:
-    """Return MLflow's id of a run."""
-    return run.mlflow_id
-
-
 def is_external_run_id(run_id: str) -> bool:
     """Return True if a run id is stored as an external id."""
     return EXTERNAL_RUN_ID.fullmatch(run_id) is not None
@@ -51,4 +46,4 @@ def default_artifact_uri(experiment_id: str, run_id: str) -> str:
 def artifact_uri_of(run: Execution, experiment_id: str) -> str:
     """Return the URI of the directory to which MLflow's clients upload a run's files."""
     stored = run.custom.get(ARTIFACT_URI)
-    return stored if stored and isinstance(stored, str) else default_artifact_uri(experiment_id, mlflow_run_id(run))
+    return stored if stored and isinstance(stored, str) else default_artifact_uri(experiment_id, run.mlflow_id)

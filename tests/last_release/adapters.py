@@ -15,3 +15,7 @@ def compare(value, relation, constant):
 async def register_file(backend, txn, run, record):
     stored = {name: getattr(record, name) for name in ("external_id", "properties", "uri", "digest")}
     return await backend.models.write_output(txn, run, record.name, None, **stored)
+
+
+def run_id_of(run):
+    return run.mlflow_id

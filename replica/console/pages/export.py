@@ -21,7 +21,6 @@ from replica.console.related import read_experiments, read_related
 from replica.console.rendering import PLURALS, format_time
 from replica.console.streaming import ClosingResponse
 from replica.metadata import AsyncMetadata, Execution
-from replica.metadata.identifiers import mlflow_run_id
 from replica.metadata.model import AnyObject, Kind
 from replica.metadata.objects.spellings import TextColumns
 from replica.metadata.query.finder import LIMIT_MAX
@@ -119,7 +118,7 @@ def _attributes(item: AnyObject, experiment: AnyObject | None) -> list[Any]:
     if isinstance(item, Execution):
         duration = duration_ms(item)
         seconds = None if duration is None else duration / 1000
-        return [*values, item.state, experiment.name if experiment else None, seconds, mlflow_run_id(item)]
+        return [*values, item.state, experiment.name if experiment else None, seconds, item.mlflow_id]
     return [*values, item.state] if hasattr(item, "state") else values
 
 

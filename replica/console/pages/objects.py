@@ -16,7 +16,6 @@ from replica.console.pages.query_params import integer_param
 from replica.console.related import for_display, read_experiments, read_summaries
 from replica.console.rendering import build_url, object_url, redirect, render_page
 from replica.metadata import AsyncMetadata, Edge, Execution
-from replica.metadata.identifiers import mlflow_run_id
 from replica.metadata.model import FILE_TYPE, AnyObject
 from replica.metadata.query.plan import RelatedData
 from replica.metadata.storage.keys import type_number
@@ -83,7 +82,7 @@ async def show(request: Request) -> Response:
         summaries=summaries[identity],
         curves=[name for name in metrics.names if has_curve(summaries[identity][name])],
         experiment=experiments.get(identity),
-        mlflow_id=mlflow_run_id(found) if isinstance(found, Execution) else "",
+        mlflow_id=found.mlflow_id if isinstance(found, Execution) else "",
         note=note,
         tags={name: text for name, text in tags.items() if not name.startswith(SYSTEM_TAGS)},
         system_tags={name: text for name, text in tags.items() if name.startswith(SYSTEM_TAGS)},

@@ -34,7 +34,6 @@ from replica.metadata.identifiers import (
     artifact_uri_of,
     default_artifact_uri,
     mlflow_experiment_id,
-    mlflow_run_id,
 )
 from replica.metadata.mlflow.entities import ACTIVE, DELETED, Dataset, Experiment, Pair, RunInfo, Status, to_pairs
 from replica.metadata.model import (
@@ -122,7 +121,7 @@ def status_of(run: Execution) -> Status:
 
 def to_run_info(run: Execution, experiment_id: str) -> RunInfo:
     """Return MLflow's attributes of a run."""
-    run_id = mlflow_run_id(run)
+    run_id = run.mlflow_id
     return RunInfo(
         run_id=run_id,
         run_uuid=run_id,

@@ -13,7 +13,6 @@ from typing import Any, Final
 from replica.client.ranges import PAGE_KEYS_MAX
 from replica.kv.operations import prefix_end
 from replica.metadata.backend import Backend
-from replica.metadata.identifiers import mlflow_run_id
 from replica.metadata.metrics.summaries import latest_points, statistic_index
 from replica.metadata.mlflow import mapping
 from replica.metadata.mlflow.entities import Run
@@ -161,7 +160,7 @@ class ColumnLoader:
         )
         parents = {each: trailing_id(items[0].key) for each, items in zip(ids, edges, strict=True) if items}
         runs = await self._backend.reader.read_stored(set(parents.values()), revision)
-        run_ids = {each.id: mlflow_run_id(each) for each in runs if isinstance(each, Execution)}
+        run_ids = {each.id: each.mlflow_id for each in runs if isinstance(each, Execution)}
         return {each: run_ids[parent] for each, parent in parents.items()}
 
     async def _read_datasets(self, ids: Sequence[int]) -> list[list[dict[str, str | None]]]:

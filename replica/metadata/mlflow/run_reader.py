@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from replica.client import KeyValue
 from replica.metadata.backend import Backend
-from replica.metadata.identifiers import DEFAULT_EXPERIMENT_ID, MODEL_PREFIX, mlflow_experiment_id, mlflow_run_id
+from replica.metadata.identifiers import DEFAULT_EXPERIMENT_ID, MODEL_PREFIX, mlflow_experiment_id
 from replica.metadata.lifecycle.states import is_unfinished
 from replica.metadata.metrics.summaries import WriterSummary, latest_points
 from replica.metadata.mlflow import mapping
@@ -126,7 +126,7 @@ def _assemble(
             case Context() as context if context.type == EXPERIMENT:
                 experiment_id = experiment_id or mlflow_experiment_id(context)
             case Execution() as parent:
-                tags.setdefault(PARENT_TAG, mlflow_run_id(parent))
+                tags.setdefault(PARENT_TAG, parent.mlflow_id)
             case Artifact() as model if model.type == LOGGED_MODEL_TYPE:
                 model_id = (model.external_id or "").removeprefix(MODEL_PREFIX)
                 if code == EdgeCode.OUTPUTS:

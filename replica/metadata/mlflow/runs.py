@@ -16,7 +16,6 @@ from replica.metadata.identifiers import (
     DEFAULT_EXPERIMENT_ID,
     is_external_run_id,
     mlflow_experiment_id,
-    mlflow_run_id,
     padded_native_id,
 )
 from replica.metadata.lifecycle import editing, trash
@@ -97,7 +96,7 @@ class RunStore:
         """Return the execution of a run, in any lifecycle stage. Raises `MlflowError`."""
         identity, revision = await self.locate(run_id, at)
         for run in await self._backend.reader.objects_at([identity] if identity else [], revision):
-            if isinstance(run, Execution) and mlflow_run_id(run) == run_id:
+            if isinstance(run, Execution) and run.mlflow_id == run_id:
                 return run
         raise missing_run(run_id)
 
@@ -121,7 +120,7 @@ class RunStore:
             key = self._keys.object(identity)
             await txn.prefetch([key, *(related(identity) if related else ())])
             run = None if (item := await txn.get(key)) is None else decode_object(item)
-            return run if isinstance(run, Execution) and mlflow_run_id(run) == run_id else None
+            return run if isinstance(run, Execution) and run.mlflow_id == run_id else None
 
         if not is_external_run_id(run_id):
             return await read(padded_native_id(run_id))
@@ -263,7 +262,7 @@ class RunStore:
             return created
 
         created = await self._experiments.transact("create run", experiment_id, write)
-        self._remember(mlflow_run_id(created), created.id)
+        self._remember(created.mlflow_id, created.id)
         await self._backend.tags.write_others(created.id, tags)
         return created
 

@@ -16,7 +16,6 @@ from replica.console.artifacts.root import ArtifactRoot, check_path
 from replica.console.mlflow.file_names import decode_name, listed_names
 from replica.datasets.content import UnsafeName, download
 from replica.metadata import AsyncMetadata
-from replica.metadata.identifiers import mlflow_run_id
 from replica.metadata.mlflow.files import record_upload
 from replica.metadata.tracking.files import fetch_files
 
@@ -193,7 +192,7 @@ async def test_native_files_appear_in_the_artifact_directory_of_their_run(proxy,
     async with proxy.md.execution("Train") as run:
         await run.log_artifact(b"notes", "text/notes.txt")
         await run.log_artifact(tmp_path / "checkpoint")
-    run_id = mlflow_run_id(await proxy.md.get(run.id))
+    run_id = (await proxy.md.get(run.id)).mlflow_id
     directory = f"0/{run_id}/artifacts"
     await proxy.http.put(f"{PROXY}/{directory}/text/more.txt", content=b"more")
     assert await listed(proxy, directory) == {"checkpoint": None, "text": None}

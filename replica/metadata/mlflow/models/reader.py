@@ -9,7 +9,6 @@ from replica.metadata.assets.models import ModelHead
 from replica.metadata.assets.references import LATEST
 from replica.metadata.assets.stages import STAGES, VersionStage
 from replica.metadata.backend import Backend
-from replica.metadata.identifiers import mlflow_run_id
 from replica.metadata.mlflow.errors import invalid, not_found
 from replica.metadata.mlflow.models import mapping
 from replica.metadata.mlflow.models.entities import Alias, ModelVersion, RegisteredModel
@@ -128,9 +127,7 @@ class RegistryReader:
         if (stored := mapping.details_of(version, VersionDetails)) is not None:
             return stored
         runs = await self._backend.reader.neighbours(version, EdgeCode.PRODUCERS, revision, Execution)
-        return VersionDetails(
-            source=self._locations.to_mlflow(version.uri), run_id=mlflow_run_id(runs[0]) if runs else None
-        )
+        return VersionDetails(source=self._locations.to_mlflow(version.uri), run_id=runs[0].mlflow_id if runs else None)
 
     async def _latest(
         self, stages: Mapping[int, VersionStage], wanted: Collection[str], revision: int

@@ -8,7 +8,6 @@ import pytest
 
 import synod
 from replica.metadata import AsyncMetadata, RunLost, WrongState
-from replica.metadata.identifiers import mlflow_run_id
 from replica.metadata.lifecycle import trash
 from replica.metadata.lifecycle.states import reclaim_run
 from replica.metadata.mlflow import MlflowStore
@@ -34,7 +33,7 @@ def lab(job):  # noqa: F811
 
 def delete(lab, what):
     if what == "run":
-        run_id = mlflow_run_id(lab.run)
+        run_id = lab.run.mlflow_id
         lab.mlflow(lambda api: api.runs.set_deleted(run_id, deleted=True))
     else:
         identity = str(lab.experiment().id)
@@ -183,7 +182,7 @@ def test_an_older_spool_does_not_take_a_run_from_md_resume(lab, tmp_path, monkey
 
 
 def finish_in_mlflow(lab, status):
-    run_id = mlflow_run_id(lab.run)
+    run_id = lab.run.mlflow_id
     return lab.mlflow(lambda api: api.runs.update(run_id, status, int(time.time() * 1000) - 60_000, "renamed"))
 
 
@@ -193,7 +192,7 @@ def test_the_owner_of_a_run_decides_its_end_after_mlflow_has_finished_it(lab, st
     run = lab.start()
     assert finish_in_mlflow(lab, status).status == "RUNNING"
     run.finish(error)
-    info = lab.mlflow(lambda api: api.runs.info(mlflow_run_id(run.execution)))
+    info = lab.mlflow(lambda api: api.runs.info(run.execution.mlflow_id))
     assert (lab.run.state, lab.run.name) == (state, "renamed")
     assert info.end_time >= info.start_time - 1000
 
