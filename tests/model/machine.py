@@ -59,7 +59,8 @@ class Search:
         )
         with internals.without_background_uploads():
             while self.steps < steps:  # in batches, since Hypothesis keeps what it has tried in memory
-                examples = min(math.ceil((steps - self.steps) / STEPS_PER_EXAMPLE), EXAMPLES_PER_BATCH)
+                # One more, because the first example of a batch is always the simplest one.
+                examples = 1 + min(math.ceil((steps - self.steps) / STEPS_PER_EXAMPLE), EXAMPLES_PER_BATCH)
                 machine = hypothesis.seed(f"{seed}/{self.steps}")(self.machine)
                 stateful.run_state_machine_as_test(
                     machine, settings=hypothesis.settings(settings, max_examples=examples)
