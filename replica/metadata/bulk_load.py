@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from types import TracebackType
-from typing import Any, Final, Self
+from typing import Any, Final, Self, TypeAlias
 
 import msgspec
 
@@ -35,12 +35,15 @@ BYTES_MAX: Final = 512 << 10
 _FIXED_OPERATIONS: Final = 4
 """The layout condition, and the audit record's write, condition and failure read."""
 
+_Condition: TypeAlias = tuple[str, int] | bytes
+"""What a condition tests: a type, an object or its tombstone by number, or a claimed key."""
+
 
 class _PendingWrite(msgspec.Struct, frozen=True):
     """A buffered call, and what it adds to a transaction."""
 
     build: Callable[[TransactionBuilder], Awaitable[None]]
-    conditions: frozenset[tuple[str, int | str]]
+    conditions: frozenset[_Condition]
     writes: int
     size: int
     creates: int
@@ -70,7 +73,7 @@ class Load:
         self._writer = backend.writer
         self._puts = _Puts(self._put_object, self._put_edge)
         self._batch: list[_PendingWrite] = []
-        self._conditions: set[tuple[str, int | str]] = set()
+        self._conditions: set[_Condition] = set()
         self._operations = _FIXED_OPERATIONS
         self._size = 0
         self._creators: dict[int, asyncio.Task[None]] = {}
@@ -137,23 +140,14 @@ class Load:
             for edge, context in links:
                 await self._writer.link(txn, edge, created.id, context)
 
-        conditions: set[tuple[str, int | str]] = {
-            ("type", typedef.number),
-            *(("object", context) for _, context in links),
-        }
-        names: list[tuple[str, int | str]] = []
-        claims: list[bytes] = []
-        if created.name is not None:
-            claims.append(self._keys.name_entry(typedef, created.name, created.id))
-            names.append(("name", claims[-1].hex()))
+        claims = [] if created.name is None else [self._keys.name_entry(typedef, created.name, created.id)]
         if created.external_id is not None:
-            names.append(("external", created.external_id))
             claims.append(self._keys.external(created.external_id))
         await self._add(
             _PendingWrite(
                 build=build,
-                conditions=frozenset(conditions.union(names)),
-                writes=1 + len(names) + len(typedef.index) + len(typedef.building) + 2 * len(links),
+                conditions=frozenset({("type", typedef.number), *(("object", each) for _, each in links), *claims}),
+                writes=1 + len(claims) + len(typedef.index) + len(typedef.building) + 2 * len(links),
                 size=len(encode_object(created)),
                 creates=created.id,
                 requires=tuple(context for _, context in links),
@@ -171,7 +165,7 @@ class Load:
             await self._writer.link(txn, kind, source, target, role)
             txn.touched |= {source: None, target: None}
 
-        conditions: list[tuple[str, int | str]] = [("object", source), ("object", target)]
+        conditions: list[_Condition] = [("object", source), ("object", target)]
         conditions += [
             ("tombstone", each) for each, end in zip((source, target), kinds, strict=True) if end == "artifact"
         ]

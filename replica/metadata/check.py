@@ -12,6 +12,8 @@ import asyncio
 import math
 import sys
 from collections.abc import Callable, Iterable
+from contextlib import suppress
+from graphlib import CycleError, TopologicalSorter
 from typing import Final
 
 import msgspec
@@ -279,21 +281,16 @@ class _Checker:
 
     def _cycles(self, parents: set[tuple[int, int]]) -> None:
         """Detect cycles by topological sort: repeatedly remove the contexts that have no parents."""
-        above: dict[int, set[int]] = {}
-        below: dict[int, set[int]] = {}
+        sorter, remaining = TopologicalSorter[int](), {child for child, _ in parents}
         for child, parent in parents:
-            above.setdefault(child, set()).add(parent)
-            below.setdefault(parent, set()).add(child)
-        free = [each for each in below if each not in above]
-        while free:
-            parent = free.pop()
-            for child in below.get(parent, ()):
-                above[child].discard(parent)
-                if not above[child]:
-                    del above[child]
-                    free.append(child)
-        if above:
-            self.report.add(f"contexts are their own ancestors: {sorted(above)[:10]}")
+            sorter.add(child, parent)
+        with suppress(CycleError):  # the sorter still yields all that is not in or below a cycle
+            sorter.prepare()
+        while free := sorter.get_ready():
+            sorter.done(*free)
+            remaining.difference_update(free)
+        if remaining:
+            self.report.add(f"contexts are their own ancestors: {sorted(remaining)[:10]}")
 
     async def _aliases(self, targets: set[tuple[int, bytes]]) -> None:
         pointing = {self.keys.alias(name.decode()): (identity, name) for identity, name in targets}

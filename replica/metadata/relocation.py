@@ -18,6 +18,7 @@ from replica.datasets.content.sources import Source
 from replica.metadata.arguments import as_text, path_to_text
 from replica.metadata.assets.stored_files import StorageOptions, map_in_threads, path_in, stat, uri_in, verify_files
 from replica.metadata.backend import Backend
+from replica.metadata.batching import batched
 from replica.metadata.errors import InvalidValue
 from replica.metadata.model import ARTIFACT_URI, DETAILS_PROPERTY, OBJECT_BYTES_MAX, RESERVED, AnyObject, Artifact
 from replica.metadata.objects.file_registry import Registration, Release, path_of
@@ -115,8 +116,7 @@ class Relocation:
 
         async for page in self._db.scan_prefix(prefix, self._db.newest_revision):
             keys = [item.key for item in page if self._db.keys.file_group(item.key) not in unmoved and moved(item)]
-            for begin in range(0, len(keys), BATCH_OBJECTS):
-                batch = keys[begin : begin + BATCH_OBJECTS]
+            for batch in batched(keys, BATCH_OBJECTS):
                 await self._db.transact(None, partial(build, batch), prefetch=batch)
 
     async def _write(self, items: Sequence[KeyValue]) -> int:

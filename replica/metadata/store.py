@@ -66,7 +66,7 @@ class AsyncMetadata:
 
     def __init__(self, store: AsyncStore, *, prefix: str = PREFIX, actor: str | None = None) -> None:
         backend = self.backend = Backend(store, prefix=prefix, actor=actor)
-        db, types, reader, tags, summaries = backend.db, backend.types, backend.reader, backend.tags, backend.summaries
+        db, types, reader = backend.db, backend.types, backend.reader
         self.store, self.keys = store, db.keys
         self._puts = _Puts(backend.writer.put_object, backend.writer.put_edge)
         self._deleter = backend.deleter
@@ -78,9 +78,9 @@ class AsyncMetadata:
         self._runs = RunManager(backend)
         self._stored_runs = StoredRuns(backend)
         self._indexes = IndexSelector(db)
-        candidates = CandidateScanner(db, types, reader, summaries=summaries, tags=tags, indexes=self._indexes)
+        candidates = CandidateScanner(backend, self._indexes)
         pages = PageScanner(db, self._indexes, candidates)
-        self._finder = Finder(db, types, summaries, tags, candidates=candidates, pages=pages)
+        self._finder = Finder(backend, candidates, pages)
         self._run_table = RunTableReader(backend, self._finder, candidates)
         self._lineage = LineageWalker(db, reader, self._finder, candidates)
         self._deletions = Deleter(backend, self._finder.find_all)

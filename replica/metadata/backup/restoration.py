@@ -11,6 +11,7 @@ import itertools
 import re
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from typing import IO, Any, Final, NamedTuple
 
 import msgspec
@@ -31,6 +32,7 @@ from replica.metadata.backup.repository import (
     copy_file,
     has_content,
 )
+from replica.metadata.batching import batched
 from replica.metadata.identifiers import PROXY, is_external_run_id, padded_native_id
 from replica.metadata.mlflow.files import upload_id
 from replica.metadata.mlflow.models.locations import proxied_path, proxied_uri
@@ -112,9 +114,8 @@ class SnapshotRestorer:
                     existing = await find_imported(self._metadata, snapshot.origin, ids, same_store=same_store)
                     await asyncio.gather(*(self._plan(snapshot, record, existing.get(record.id)) for record in batch))
                 await self._copy_files(progress)
-                uris = list(self._registrations)
-                for start in range(0, len(uris), BATCH_REGISTRATIONS):
-                    await self._register(uris[start : start + BATCH_REGISTRATIONS])
+                for uris in batched(self._registrations, BATCH_REGISTRATIONS):
+                    await self._db.transact(None, partial(self._register, uris))
                 moved = (self._with_new_addresses(snapshot, record) for record in _read(exported))
                 traces = TraceStore(self._metadata.backend, [self._root], self._options)
                 report.imported = await import_records(self._metadata, moved, traces=traces)
@@ -237,12 +238,9 @@ class SnapshotRestorer:
         sizes = [size for size in await map_in_threads(restore, paths) if size is not None]
         report.files, report.copied_files, report.copied_bytes = len(paths), len(sizes), sum(sizes)
 
-    async def _register(self, uris: Sequence[str]) -> None:
-        async def build(txn: TransactionBuilder) -> None:
-            for uri in uris:
-                await self._registry.register(txn, uri, self._registrations[uri])
-
-        await self._db.transact(None, build)
+    async def _register(self, uris: Sequence[str], txn: TransactionBuilder) -> None:
+        for uri in uris:
+            await self._registry.register(txn, uri, self._registrations[uri])
 
     def _with_new_addresses(self, snapshot: Snapshot, record: Record) -> Record:
         if not isinstance(record, ObjectRecord):

@@ -151,6 +151,17 @@ def write_params(db: Database, txn: TransactionBuilder, identity: int, params: M
     txn.touched[identity] = None
 
 
+async def put_params(db: Database, action: str, identity: int, params: Mapping[str, Any]) -> None:
+    """Commit any number of parameters of an object, in `batches`. Raises `NotFound`."""
+    for batch in batches(params):
+
+        async def build(txn: TransactionBuilder, batch: dict[str, Any] = batch) -> None:
+            await txn.require_object(db.keys, identity)
+            write_params(db, txn, identity, batch)
+
+        await db.transact(action, build)
+
+
 async def read_params(
     db: Database, ids: Sequence[int], revision: int, names: Sequence[str] | None = None
 ) -> dict[int, dict[str, Any]]:

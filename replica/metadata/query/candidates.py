@@ -9,18 +9,15 @@ import asyncio
 from collections.abc import AsyncIterator, Iterable, Sequence
 from typing import Final
 
-from replica.metadata.metrics.summaries import SummaryStore
+from replica.metadata.backend import Backend
+from replica.metadata.batching import map_concurrently
 from replica.metadata.model import SERIAL_BITS, AnyObject, Context
 from replica.metadata.objects.params import read_params
-from replica.metadata.objects.reader import ObjectReader
-from replica.metadata.objects.tags import TagStore
-from replica.metadata.objects.types import TypeCatalog
 from replica.metadata.query.evaluator import compile_filter
 from replica.metadata.query.indexes import IndexSelector
 from replica.metadata.query.plan import NO_RELATED_DATA, QueryPlan, RelatedData, field_getter
 from replica.metadata.query.syntax import Condition
 from replica.metadata.storage.codec import decode_object
-from replica.metadata.storage.database import Database
 from replica.metadata.storage.index_keys import Index
 from replica.metadata.storage.keys import EdgeCode, id_range, type_number
 
@@ -37,35 +34,25 @@ MEMBER_INDEX: Final = Index(b"", 16)
 class CandidateScanner:
     """Reads the candidates of a query and applies its filter."""
 
-    def __init__(
-        self,
-        db: Database,
-        types: TypeCatalog,
-        reader: ObjectReader,
-        *,
-        summaries: SummaryStore,
-        tags: TagStore,
-        indexes: IndexSelector,
-    ) -> None:
-        self._db, self._keys = db, db.keys
-        self._types = types
-        self._reader = reader
-        self._summaries = summaries
-        self._tags = tags
+    def __init__(self, backend: Backend, indexes: IndexSelector) -> None:
+        self._db, self._keys = backend.db, backend.keys
+        self._types, self._reader = backend.types, backend.reader
+        self._summaries, self._tags = backend.summaries, backend.tags
         self._indexes = indexes
 
     async def matches(
         self, plan: QueryPlan, begin: int | None, page: int, first: int = CANDIDATE_BATCH
     ) -> AsyncIterator[list[AnyObject]]:
         """Yield batches of matching objects, in id order if the query sorts by id."""
-        async for batch in self._read_candidates(plan, begin, page, first):
-            objects = [each for each in await self._reader.apply_liveness(batch, plan.revision) if each is not None]
-            yield await self.apply_filter(plan, objects)
+        async for source in self._sources(plan, begin, page, first):
+            async for batch in source:
+                found = await self._reader.apply_liveness(batch, plan.revision)
+                yield await self.apply_filter(plan, [each for each in found if each is not None])
 
-    async def _read_candidates(
+    async def _sources(
         self, plan: QueryPlan, begin: int | None, page_keys: int, first_keys: int
-    ) -> AsyncIterator[list[AnyObject | None]]:
-        """Yield batches of candidates. Ids before ``begin``, in the query's direction, may be skipped."""
+    ) -> AsyncIterator[AsyncIterator[Sequence[AnyObject | None]]]:
+        """Yield streams of batches of candidates. Ids before ``begin``, in the query's direction, may be skipped."""
         revision = plan.revision
         by_id, possible = plan.by_id, plan.possible
         backwards = by_id and plan.descending
@@ -111,17 +98,14 @@ class CandidateScanner:
             if len(contexts) == 1:
                 # The members of a context are stored in id order.
                 members = self._keys.edges_of(contexts.pop(), EdgeCode.MEMBERS)
-                async for batch in read_listed(*within(members, min(numbers), max(numbers))):
-                    yield batch
+                yield read_listed(*within(members, min(numbers), max(numbers)))
                 return
             for context in contexts:
                 ids.update(await self._db.read_ids(self._keys.edges_of(context, EdgeCode.MEMBERS), revision))
-            async for batch in read_ids(filter(is_possible, ids)):
-                yield batch
+            yield read_ids(filter(is_possible, ids))
             return
         if possible is not None:
-            async for batch in read_ids(possible):
-                yield batch
+            yield read_ids(possible)
             return
         for typedef in types:
             index = self._indexes.best_range(typedef, plan.node)
@@ -129,18 +113,15 @@ class CandidateScanner:
                 # The index is in value order, so sort its ids here.
                 pages = self._db.scan(*index[1:], revision, keys_only=True)
                 listed = {each async for page in pages for each in index[0].ids(page)}
-                async for batch in read_ids(listed | plan.unindexed(typedef)):
-                    yield batch
+                yield read_ids(listed | plan.unindexed(typedef))
             elif index is not None:
-                async for batch in read_ids(plan.unindexed(typedef)):
-                    yield batch
-                async for batch in read_listed(*index[1:], index[0], plan.unindexed(typedef)):
-                    yield batch
+                yield read_ids(plan.unindexed(typedef))
+                yield read_listed(*index[1:], index[0], plan.unindexed(typedef))
             else:
                 first, last = within(self._keys.objects, typedef.number, typedef.number)
                 if first < last:
-                    async for page in self._db.scan(first, last, revision, page=page_keys, reverse=backwards):
-                        yield [decode_object(item) for item in page]
+                    pages = self._db.scan(first, last, revision, page=page_keys, reverse=backwards)
+                    yield ([decode_object(item) for item in page] async for page in pages)
 
     async def resolve_lookup(self, each: Condition, plan: QueryPlan) -> tuple[set[int], set[int]]:
         """Return the ids of a direct lookup's candidates, or of the contexts whose members they are."""
@@ -190,13 +171,10 @@ class CandidateScanner:
 
     async def read_contexts(self, ids: Sequence[int], revision: int) -> dict[int, list[Context]]:
         """Return the contexts of many objects, reading each context once."""
-        context_ids: dict[int, list[int]] = {}
-        for begin in range(0, len(ids), EDGE_BATCH):
-            batch = ids[begin : begin + EDGE_BATCH]
-            edges = await asyncio.gather(
-                *(self._reader.read_edges(each, EdgeCode.CONTEXTS, revision) for each in batch)
-            )
-            context_ids |= {each: [edge.target for edge in targets] for each, targets in zip(batch, edges, strict=True)}
+        edges = await map_concurrently(
+            lambda each: self._reader.read_edges(each, EdgeCode.CONTEXTS, revision), ids, EDGE_BATCH
+        )
+        context_ids = {each: [edge.target for edge in targets] for each, targets in zip(ids, edges, strict=True)}
         distinct = list(dict.fromkeys(context for targets in context_ids.values() for context in targets))
         contexts = await self._reader.read_stored(distinct, revision)
         read = {each.id: each for each in contexts if isinstance(each, Context)}

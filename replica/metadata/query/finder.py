@@ -11,12 +11,10 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import Final
 
 from replica.metadata.arguments import as_int, as_text, as_tuple, one_of
+from replica.metadata.backend import Backend
 from replica.metadata.errors import StaleRevision, UnknownProperty
-from replica.metadata.metrics.summaries import SummaryStore
 from replica.metadata.model import KINDS, VERSION_TYPES, AnyObject, Kind, MetricSummary
 from replica.metadata.objects.params import preview_params
-from replica.metadata.objects.tags import TagStore
-from replica.metadata.objects.types import TypeCatalog
 from replica.metadata.query.candidates import CANDIDATE_BATCH, CandidateScanner
 from replica.metadata.query.filters import ATTRIBUTES, check_types, parse
 from replica.metadata.query.pages import PageScanner
@@ -34,7 +32,6 @@ from replica.metadata.query.plan import (
 from replica.metadata.query.suggestions import check_order
 from replica.metadata.query.syntax import Field, conjuncts, join, required_conditions
 from replica.metadata.results import Page
-from replica.metadata.storage.database import Database
 
 LIMIT: Final = 100
 """The default page size."""
@@ -45,20 +42,8 @@ LIMIT_MAX: Final = 10_000
 class Finder:
     """Plans and runs queries."""
 
-    def __init__(
-        self,
-        db: Database,
-        types: TypeCatalog,
-        summaries: SummaryStore,
-        tags: TagStore,
-        *,
-        candidates: CandidateScanner,
-        pages: PageScanner,
-    ) -> None:
-        self._db = db
-        self._types = types
-        self._summaries = summaries
-        self._tags = tags
+    def __init__(self, backend: Backend, candidates: CandidateScanner, pages: PageScanner) -> None:
+        self._db, self._types, self._summaries, self._tags = backend.db, backend.types, backend.summaries, backend.tags
         self._candidates = candidates
         self._pages = pages
 

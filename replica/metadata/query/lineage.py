@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
+from functools import partial
 from itertools import compress
 from typing import Final, Literal, TypeAlias
 
@@ -11,12 +12,14 @@ import msgspec
 
 from replica.kv.operations import prefix_end
 from replica.metadata.arguments import as_int, as_text, id_of, one_of
+from replica.metadata.batching import batched, map_concurrently
 from replica.metadata.model import AnyObject, Edge, Ref
 from replica.metadata.objects.reader import ObjectReader
 from replica.metadata.query.candidates import EDGE_BATCH, CandidateScanner
 from replica.metadata.query.finder import Finder
 from replica.metadata.results import Lineage
 from replica.metadata.storage.database import Database
+from replica.metadata.storage.id_scan import has_keys
 from replica.metadata.storage.keys import EdgeCode
 
 NODES_MAX: Final = 100_000
@@ -85,10 +88,8 @@ class LineageWalker:
                 if not frontier:
                     break
                 if hop == hops:
-                    for begin in range(0, len(frontier), EDGE_BATCH):
-                        batch = frontier[begin : begin + EDGE_BATCH]
-                        more = await asyncio.gather(*(self._has_edges(each, code, revision) for each in batch))
-                        graph.cut.update(compress(batch, more))
+                    more = await map_concurrently(partial(self._has_edges, code, revision), frontier, EDGE_BATCH)
+                    graph.cut.update(compress(frontier, more))
                     break
                 frontier = await self._expand(graph, frontier, code, seen)
                 for each in frontier:
@@ -108,8 +109,7 @@ class LineageWalker:
         """Add the edges of the frontier to the graph, and return the nodes that they newly reach."""
         nodes, edges, revision = graph.nodes, graph.edges, graph.revision
         reached: dict[int, None] = {}
-        for begin in range(0, len(frontier), EDGE_BATCH):
-            batch = frontier[begin : begin + EDGE_BATCH]
+        for batch in batched(frontier, EDGE_BATCH):
             read = await asyncio.gather(*(self._reader.read_edges(each, code, revision) for each in batch))
             for each, edge in ((each, edge) for each, found in zip(batch, read, strict=True) for edge in found):
                 other = edge.target if edge.source == each else edge.source
@@ -131,8 +131,6 @@ class LineageWalker:
                 del edges[key]
         return list(reached)
 
-    async def _has_edges(self, identity: int, code: bytes, revision: int) -> bool:
+    async def _has_edges(self, code: bytes, revision: int, identity: int) -> bool:
         prefix = self._keys.edges_of(identity, code)
-        async for page in self._db.scan(prefix, prefix_end(prefix), revision, keys_only=True, page=1):
-            return bool(page)
-        return False
+        return await has_keys(self._db, prefix, prefix_end(prefix), revision)

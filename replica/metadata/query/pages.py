@@ -9,13 +9,13 @@ from __future__ import annotations
 import asyncio
 import heapq
 from collections.abc import AsyncIterator
-from itertools import islice
 from typing import Any, Final, TypeAlias
 
 import msgspec
 
 from replica.client.ranges import PAGE_KEYS, PAGE_KEYS_MAX
 from replica.kv.operations import prefix_end
+from replica.metadata.batching import batched
 from replica.metadata.model import AnyObject
 from replica.metadata.query.candidates import CANDIDATE_BATCH, EDGE_BATCH, CandidateScanner
 from replica.metadata.query.creation_order import CreationOrder
@@ -23,6 +23,7 @@ from replica.metadata.query.indexes import IndexSelector
 from replica.metadata.query.plan import NULL_RANK, QueryPlan, RelatedData
 from replica.metadata.query.range_cache import Pairs
 from replica.metadata.storage.database import Database
+from replica.metadata.storage.id_scan import has_keys
 from replica.metadata.storage.index_keys import Index, has_ambiguous_order
 from replica.metadata.storage.keys import EdgeCode, trailing_id
 
@@ -124,7 +125,7 @@ class PageScanner:
         if len(plan.types) != 1 or _batch_size(limit) > CANDIDATE_BATCH:
             return None
         chosen = self._indexes.best_range(plan.types[0], plan.node)
-        if chosen is None or not await self._is_large(*chosen[1:], plan.revision, PAGE_KEYS_MAX):
+        if chosen is None or not await has_keys(self._db, *chosen[1:], plan.revision, PAGE_KEYS_MAX):
             return None
         unindexed = msgspec.structs.replace(plan, node=None, related={})
         kept: list[AnyObject] = []
@@ -230,16 +231,9 @@ class PageScanner:
         _, contexts = await self._candidates.resolve_lookup(lookup, plan)
         for context in contexts:
             members = self._keys.edges_of(context, EdgeCode.MEMBERS)
-            if await self._is_large(members, prefix_end(members), plan.revision):
+            if await has_keys(self._db, members, prefix_end(members), plan.revision, CANDIDATE_BATCH):
                 return msgspec.structs.replace(plan, lookup=None, residual=plan.node)
         return plan
-
-    async def _is_large(self, first: bytes, last: bytes, revision: int, keys: int | None = None) -> bool:
-        """Return True if a range holds at least ``keys`` keys, by default one batch of candidates."""
-        most = CANDIDATE_BATCH if keys is None else keys
-        async for page in self._db.scan(first, last, revision, keys_only=True, page=most):
-            return len(page) == most
-        return False
 
     async def _walk_index(self, plan: QueryPlan, limit: int, after: Cursor) -> list[AnyObject] | None:
         """Fill the page by walking the index of the sort field. Returns None if that is impossible or too slow.
@@ -255,7 +249,7 @@ class PageScanner:
         chosen, possible = self._indexes.best_range(typedef, plan.node), plan.possible
         if chosen is not None and chosen[0] != index:
             if possible is None:
-                few = not await self._is_large(*chosen[1:], plan.revision)
+                few = not await has_keys(self._db, *chosen[1:], plan.revision, CANDIDATE_BATCH)
             else:
                 few = len(possible) <= _batch_size(limit)
             if few:
@@ -304,7 +298,7 @@ class PageScanner:
             cached = await self._indexes.cached_index(index, plan.revision)
         if cached is not None and possible is not None:
             known = (each for each in cached.entries(first, last, descending=descending) if each[1] in possible)
-            while batch := list(islice(known, batch_size)):
+            for batch in batched(known, batch_size):
                 yield 0, batch
             return
         size = batch_size if possible is None else PAGE_KEYS

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import binascii
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any, Final
@@ -328,7 +327,7 @@ def decode_token(text: str | None, query: str, at: int | None) -> PageToken | No
     try:
         content = base64.urlsafe_b64decode(text + "=" * (-len(text) % 4))
         token = msgspec.msgpack.decode(content, type=PageToken)
-    except (ValueError, binascii.Error, msgspec.MsgspecError, AttributeError, TypeError):
+    except (ValueError, msgspec.MsgspecError, AttributeError, TypeError):
         raise InvalidValue(f"{text!r} is not a valid page token") from None
     if token.query != query or at not in {None, token.revision}:
         raise InvalidValue("the page token belongs to another query: repeat that query, or leave the token out")

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from replica.metadata.arguments import as_text, as_tuple
 from replica.metadata.backend import Backend
+from replica.metadata.batching import batched, map_concurrently
 from replica.metadata.errors import NotFound
 from replica.metadata.metrics.summaries import combine_writers
 from replica.metadata.model import DELETED_PROPERTY, EXPERIMENT, Execution, TypeDef
@@ -82,8 +83,8 @@ class RunTableReader:
         experiments = await self._members(names, plan)
         ids = sorted(await self._list_ids(self._keys.objects, plan.types, revision) if names is None else experiments)
         rows: list[RunRow] = []
-        for start in range(0, len(ids), BATCH_RUNS):
-            runs = await self._read_runs(ids[start : start + BATCH_RUNS], revision)
+        for some in batched(ids, BATCH_RUNS):
+            runs = await self._read_runs(some, revision)
             batch = [
                 RunRow(run, experiments.get(run.id)) for run in runs if deleted or DELETED_PROPERTY not in run.custom
             ]
@@ -106,17 +107,10 @@ class RunTableReader:
                 newest = (await self._list_ids(self._keys.objects, types, revision))[-NAMES_SHOWN:]
                 known = ", ".join(map(repr, (await read_names(newest)).values())) or "none"
                 raise NotFound(f"there is no experiment {min(missing)!r} (the newest: {known})")
-        members: dict[int, str | None] = {}
         newest_first = list(reversed(experiments))
-        for start in range(0, len(newest_first), FETCHES_MAX):
-            batch = newest_first[start : start + FETCHES_MAX]
-            reads = (
-                self._list_ids(self._keys.edges_of(context, EdgeCode.MEMBERS), plan.types, revision)
-                for context in batch
-            )
-            for context, ids in zip(batch, await asyncio.gather(*reads), strict=True):
-                members |= dict.fromkeys(ids, experiments[context])
-        return members
+        prefixes = [self._keys.edges_of(context, EdgeCode.MEMBERS) for context in newest_first]
+        members = await map_concurrently(lambda each: self._list_ids(each, plan.types, revision), prefixes, FETCHES_MAX)
+        return {run: experiments[context] for context, ids in zip(newest_first, members, strict=True) for run in ids}
 
     async def _list_ids(self, prefix: bytes, types: Sequence[TypeDef], revision: int) -> list[int]:
         return await list_ids(self._db, prefix, [typedef.number for typedef in types], revision)

@@ -23,6 +23,7 @@ from replica.client import AsyncLease, Compare, Delete, KeyValue, Put, Unchanged
 from replica.client.errors import Compacted, SynodError
 from replica.kv.operations import Transacted, Transaction, prefix_end
 from replica.metadata.backend import Backend
+from replica.metadata.batching import batched, map_concurrently
 from replica.metadata.model import Artifact
 from replica.metadata.objects.file_registry import Release, has_brought, path_of, reference_of
 from replica.metadata.space.garbage import FileGroup, Garbage
@@ -108,9 +109,7 @@ class FileCollector:
             for begin in range(0, len(ids), GROUPS_IN_FLIGHT):
                 progress("collecting files", begin, len(ids))
                 batch = await self._read(ids[begin : begin + GROUPS_IN_FLIGHT])
-                for error in await asyncio.gather(*(self._collect(*pair) for pair in batch), return_exceptions=True):
-                    if error is not None:
-                        raise error
+                await map_concurrently(lambda pair: self._collect(*pair), batch)
 
     async def _read(self, ids: list[bytes]) -> list[tuple[FileGroup, KeyValue | None]]:
         """Read the newest records of groups, each with its condemnation."""
@@ -275,8 +274,8 @@ class FileCollector:
         keys += map(self._keys.release, group.spent_releases({path.inner for path in removed}))
         keys += [condemnation] if unlock else []
         held = Compare(condemnation, "mod", "=", condemned_at)
-        for begin in range(0, len(keys), DELETES_MAX):
-            await self._db.execute(Transaction((held,), tuple(map(Delete, keys[begin : begin + DELETES_MAX]))))
+        for batch in batched(keys, DELETES_MAX):
+            await self._db.execute(Transaction((held,), tuple(map(Delete, batch))))
 
 
 def _is_inside(directory: StoredDirectory, roots: tuple[str, ...]) -> bool:

@@ -9,6 +9,7 @@ from functools import partial
 from typing import Final
 
 from replica.datasets.content.errors import UnsafeName
+from replica.metadata.batching import IN_FLIGHT, map_concurrently
 from replica.metadata.model import now_ms
 from replica.metadata.space.reports import Deletion, Reason, Size
 from replica.metadata.storage.database import reclaiming
@@ -18,7 +19,7 @@ from replica.metadata.storage.trace_keys import TIME_MS_MAX, position
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.traces.model import TraceRecord
 from replica.metadata.traces.records import decode_links
-from replica.metadata.traces.store import TRACES_IN_FLIGHT, TraceStore, map_concurrently
+from replica.metadata.traces.store import TraceStore
 
 UNCOMMITTED_MS: Final = 3_600_000
 """A younger file may belong to a transaction that has yet to commit, so gc leaves it whatever the grace period."""
@@ -64,7 +65,7 @@ class TraceDeleter:
         while limit is None or limit > 0:
             # Each page is read at a new revision: a long deletion outlasts the history.
             pages = self._traces.table.scan(
-                experiment, (first, last), self._db.newest_revision, reverse=True, page=TRACES_IN_FLIGHT
+                experiment, (first, last), self._db.newest_revision, reverse=True, page=IN_FLIGHT
             )
             if not (records := (await anext(pages, list[TraceRecord]()))[:limit]):
                 return

@@ -79,3 +79,10 @@ async def id_batches(db: Database, sample: bytes, revision: int) -> AsyncIterato
         last = leading_id(sample, page.items[-1].key) + 1 if page.more else ID_END
         yield first, last
         first = last
+
+
+async def has_keys(db: Database, first: bytes, last: bytes, revision: int, count: int = 1) -> bool:
+    """Return True if a range holds at least ``count`` keys."""
+    async for page in db.scan(first, last, revision, keys_only=True, page=count):
+        return len(page) == count
+    return False

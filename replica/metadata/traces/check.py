@@ -6,12 +6,12 @@ import asyncio
 from collections.abc import AsyncIterator
 
 from replica.datasets.content.errors import ContentError
+from replica.metadata.batching import map_concurrently
 from replica.metadata.errors import InvalidValue
 from replica.metadata.storage.database import Database
 from replica.metadata.traces.files import TraceFiles
 from replica.metadata.traces.model import SpanBatch
 from replica.metadata.traces.records import TraceTable, decode_record
-from replica.metadata.traces.store import map_concurrently
 
 
 async def record_faults(db: Database, revision: int) -> AsyncIterator[str]:

@@ -7,7 +7,7 @@ import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias
 from weakref import WeakValueDictionary
 
 import msgspec
@@ -15,6 +15,7 @@ import msgspec
 from replica.client.errors import NotCommitted
 from replica.datasets.content.errors import ContentError, NoData
 from replica.metadata.backend import Backend
+from replica.metadata.batching import map_concurrently
 from replica.metadata.storage.addresses import root_uri
 from replica.metadata.storage.database import Database
 from replica.metadata.storage.transaction import TransactionBuilder
@@ -22,30 +23,11 @@ from replica.metadata.traces.files import TRACE_BYTES_MAX, TraceFiles, digest_of
 from replica.metadata.traces.model import COST, DERIVED_TAGS, TOKEN_USAGE, Span, SpanBatch, Trace, TraceRecord
 from replica.metadata.traces.records import TraceTable, decode_record
 
-T = TypeVar("T")
-R = TypeVar("R")
-
 Change: TypeAlias = Callable[[TransactionBuilder, TraceRecord | None], Awaitable[TraceRecord | None]]
 """Given a trace's record, returns the new one; None stands for no trace. It may be called repeatedly."""
 
-TRACES_IN_FLIGHT: Final = 128
-
 BATCHES_MAX: Final = 32
 """A trace with more span files has its last ones merged."""
-
-
-async def map_concurrently(function: Callable[[T], Awaitable[R]], items: Sequence[T]) -> list[R]:
-    """Await a function of each item, `TRACES_IN_FLIGHT` at a time. Nothing is still running when an error is raised."""
-    if len(items) == 1:
-        return [await function(items[0])]
-    results: list[R] = []
-    for begin in range(0, len(items), TRACES_IN_FLIGHT):
-        calls = map(function, items[begin : begin + TRACES_IN_FLIGHT])
-        for result in await asyncio.gather(*calls, return_exceptions=True):
-            if isinstance(result, BaseException):
-                raise result
-            results.append(result)
-    return results
 
 
 def split_by_size(records: Iterable[TraceRecord]) -> list[list[TraceRecord]]:

@@ -11,10 +11,9 @@ from replica.metadata.errors import InvalidValue
 from replica.metadata.lifecycle.records import Begin
 from replica.metadata.metrics.points import validate_step
 from replica.metadata.model import Artifact, Context, Execution, Ref
-from replica.metadata.objects.params import batches, write_params
+from replica.metadata.objects.params import put_params
 from replica.metadata.objects.tags import validate_tags
 from replica.metadata.properties import validate_custom, validate_name
-from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.tracking.recorder import validate_params
 from replica.metadata.tracking.run import Run, run_config
 from replica.metadata.tracking.starter import RunSpec
@@ -142,10 +141,4 @@ class RunManager:
         """Add or replace parameters of an execution in any state, 200 to a transaction. Raises `NotFound`."""
         identity = id_of(ref)
         await self._backend.types.expect_kind(identity, "execution")
-        for batch in batches(validate_params(params, mask_secrets=mask_secrets)):
-
-            async def build(txn: TransactionBuilder, batch: dict[str, Any] = batch) -> None:
-                await txn.require_object(self._db.keys, identity)
-                write_params(self._db, txn, identity, batch)
-
-            await self._db.transact("log parameters", build)
+        await put_params(self._db, "log parameters", identity, validate_params(params, mask_secrets=mask_secrets))

@@ -6,6 +6,8 @@ import hashlib
 from collections.abc import AsyncIterator, Callable
 from typing import Any, Final
 
+import msgspec
+
 from replica.metadata.model import EXPERIMENT, LOGGED_MODEL_TYPE, AnyObject, Artifact, Execution, Kind, Version
 from replica.metadata.storage.keys import NONCE_BIT, trailing_id
 from replica.metadata.store import AsyncMetadata
@@ -56,8 +58,8 @@ async def export(
     The first arguments and the errors are those of `AsyncMetadata.find`. ``traces`` says where their files are, by
     default in the artifact root that they were written to. ``on_problem`` receives each that cannot be read.
     """
-    count = 0
-    async for record in _records(metadata, type, filter, kind, await metadata.at(at), traces=traces):
+    count, revision = 0, await metadata.at(at)
+    async for record in _records(metadata, _object_records(metadata, type, filter, kind, revision), revision, traces):
         if isinstance(record, LeftOut):
             on_problem(record.what)
         count += 1
@@ -66,19 +68,13 @@ async def export(
 
 
 async def _records(
-    metadata: AsyncMetadata,
-    type: str | None,
-    filter: str,
-    kind: Kind | None,
-    revision: int,
-    *,
-    traces: TraceStore | None,
+    metadata: AsyncMetadata, objects: AsyncIterator[Record], revision: int, traces: TraceStore | None
 ) -> AsyncIterator[Record]:
     has_traces = await metadata.backend.db.get_key(metadata.keys.trace_root, revision) is not None
     format_version = VERSION if has_traces else VERSION_WITHOUT_TRACES
     yield Header(origin=await origin_of(metadata, revision), revision=revision, version=format_version)
     experiments = []
-    async for record in _object_records(metadata, type, filter, kind, revision):
+    async for record in objects:
         if has_traces and isinstance(record, ObjectRecord) and record.type == EXPERIMENT:
             experiments.append(int(record.id))
         yield record
@@ -101,14 +97,7 @@ async def _object_records(
     chosen = dict.fromkeys(sorted(versions, key=versions.__getitem__))
     for typedef in await metadata.types_at(revision):
         if (typedef.kind, typedef.name) in types or not (type or filter or kind):
-            yield TypeRecord(
-                kind=typedef.kind,
-                name=typedef.name,
-                properties=typedef.properties,
-                index=typedef.index,
-                description=typedef.description,
-                metrics=typedef.metrics,
-            )
+            yield msgspec.convert(typedef, TypeRecord, from_attributes=True)
     assets = {each.id: each for each in await metadata.assets(at=revision)}
     exported = set()
     for identity in chosen:

@@ -19,6 +19,7 @@ from replica.client.errors import NotCommitted, TooLarge
 from replica.metadata.assets.promotion_log import StageMove
 from replica.metadata.assets.stages import NO_STAGE
 from replica.metadata.assets.versions import next_version
+from replica.metadata.batching import batched
 from replica.metadata.errors import AliasMoved, AlreadyExists, InvalidValue, NotFound, WrongState
 from replica.metadata.metrics.columns import by_step
 from replica.metadata.metrics.points import validate_points
@@ -40,7 +41,7 @@ from replica.metadata.model import (
     Execution,
     Version,
 )
-from replica.metadata.objects.params import batches, write_params
+from replica.metadata.objects.params import put_params
 from replica.metadata.objects.tags import TAGS_MAX
 from replica.metadata.objects.writer import new_object
 from replica.metadata.storage.codec import encode
@@ -55,7 +56,6 @@ from replica.metadata.transfer.records import (
     AliasRecord,
     AssetRecord,
     EdgeRecord,
-    End,
     FormerOrigins,
     Header,
     LeftOut,
@@ -97,8 +97,8 @@ async def import_records(
     importer = _Importer(metadata, traces)
     read = 0
     for kind, group in itertools.groupby(records, key=type):
-        for batch in _batched(group, _BATCH_SIZES.get(kind, 1)):
-            await importer.import_batch(kind, batch)
+        for batch in batched(group, _BATCH_SIZES.get(kind, 1)):
+            await importer.import_batch(batch)
             read += len(batch)
             progress(read)
     await metadata.backend.merger.merge_idle(await metadata.revision())
@@ -136,22 +136,19 @@ class _Importer:
         self._renumbered: set[str] = set()
         """Model versions that get the next free number."""
 
-    async def import_batch(self, kind: type, batch: Sequence[Any]) -> None:
-        if kind is ObjectRecord:
-            await self._objects(batch)
-        elif kind is EdgeRecord:
-            await self._edges(batch)
-        elif kind is TraceRecord:
-            if self._trace_loader is None:
-                traces = self._traces or await open_traces(self._metadata.backend)
-                self._trace_loader = TraceLoader(traces, self._ids, self.report)
-            await self._trace_loader.load(batch)
-        else:
-            await self._import_one(batch[0])
-
-    async def _import_one(self, record: SourceRecord) -> None:
+    async def import_batch(self, batch: Sequence[Any]) -> None:
+        """Import records of one kind."""
         metadata, report = self._metadata, self.report
-        match record:
+        match record := batch[0]:
+            case ObjectRecord():
+                await self._objects(batch)
+            case EdgeRecord():
+                await self._edges(batch)
+            case TraceRecord():
+                if self._trace_loader is None:
+                    traces = self._traces or await open_traces(metadata.backend)
+                    self._trace_loader = TraceLoader(traces, self._ids, report)
+                await self._trace_loader.load(batch)
             case Header(origin=origin):
                 self._origin = origin
                 self._same_store = origin == await origin_of(metadata, await metadata.revision())
@@ -167,8 +164,6 @@ class _Importer:
                 await self._alias(record)
             case LeftOut(what=what, count=count):
                 report.left_out[what] += count
-            case TypeRecord() | End() | ObjectRecord() | EdgeRecord() | TraceRecord():
-                pass
 
     async def _type(self, record: TypeRecord) -> None:
         metadata, report = self._metadata, self.report
@@ -206,9 +201,6 @@ class _Importer:
         return hashlib.sha256(self._origin.encode()).hexdigest()[:6]
 
     # --------------------------------------------------------------------------------------------------------- objects
-
-    def _origin_key(self, source: str) -> bytes:
-        return self._metadata.keys.origin(self._origin, source)
 
     async def _imported_formerly(self, batch: Sequence[ObjectRecord]) -> dict[str, int]:
         """Return the local ids of the objects that have a former origin, and were created at the same time."""
@@ -278,7 +270,7 @@ class _Importer:
     async def _tags(self, identity: int, tags: dict[str, str]) -> None:
         """Add the missing tags."""
         ours = await self._metadata.tags(identity)
-        for group in _batched([each for each in tags.items() if each[0] not in ours], _TAGS_WITH_OBJECT):
+        for group in batched([each for each in tags.items() if each[0] not in ours], _TAGS_WITH_OBJECT):
             await self._metadata.tag(identity, dict(group))
 
     async def _params(self, identity: int, params: dict[str, Any]) -> None:
@@ -286,19 +278,14 @@ class _Importer:
         ours = {} if identity in self._imported else await self._metadata.params(identity)
         missing = {name: unescape_floats(value) for name, value in params.items() if name not in ours}
         # Not `log_params`: a logged model has parameters too.
-        for batch in batches(validate_params(missing, mask_secrets=False)):
-
-            async def build(txn: TransactionBuilder, batch: dict[str, Any] = batch) -> None:
-                await txn.require_object(self._metadata.keys, identity)
-                write_params(self._metadata.backend.db, txn, identity, batch)
-
-            await self._metadata.backend.db.transact("import", build)
+        await put_params(self._metadata.backend.db, "import", identity, validate_params(missing, mask_secrets=False))
         self.report.added += Counter(parameters=len(missing))
         self.report.there += Counter(parameters=len(params) - len(missing))
 
     async def _create_batch(self, fresh: Sequence[ObjectRecord]) -> None:
         """Create objects in one transaction, splitting the batch in half if it is too large."""
         metadata = self._metadata
+        origin_keys = [metadata.keys.origin(self._origin, record.id) for record in fresh]
         serials = {each.id: (await metadata.serial(), await metadata.serial()) for each in fresh}
 
         async def build(txn: TransactionBuilder) -> dict[str, int]:
@@ -306,9 +293,8 @@ class _Importer:
             assets: dict[str, Asset] = {}
             staged: dict[str, list[StageMove]] = {}
             if txn.reading:
-                await txn.prefetch(self._origin_key(record.id) for record in fresh)
-            for record in fresh:
-                origin_key = self._origin_key(record.id)
+                await txn.prefetch(origin_keys)
+            for record, origin_key in zip(fresh, origin_keys, strict=True):
                 earlier = await txn.get(origin_key) if txn.reading else None
                 taken = origin_key if earlier is None else metadata.keys.object(int(earlier.value))
                 await txn.require_absent(taken, _concurrent_import)
@@ -342,24 +328,19 @@ class _Importer:
     ) -> AnyObject:
         metadata = self._metadata
         typedef = await metadata.backend.types.type_in(txn, record.kind, record.type)
-        name, more = record.name, dict[str, Any]()
-        if record.kind == "artifact":
-            more = {"uri": record.uri, "digest": record.digest}
+        more: dict[str, Any] = {"uri": record.uri, "digest": record.digest} if record.kind == "artifact" else {}
         created: AnyObject = new_object(
             _CLASSES[record.kind],
             typedef,
             serials[0],
-            name=f"{record.asset}@draft-{serials[0]}" if record.state == DRAFT and record.asset else name,
+            name=f"{record.asset}@draft-{serials[0]}" if record.state == DRAFT and record.asset else record.name,
             external_id=record.external_id,
             properties=unescape_floats(record.properties),
             custom=unescape_floats(record.custom),
+            create_time_ms=record.create_time_ms,
             **more,
         )
-        created = msgspec.structs.replace(
-            created,
-            create_time_ms=record.create_time_ms or created.create_time_ms,
-            update_time_ms=record.update_time_ms or created.update_time_ms,
-        )
+        created = msgspec.structs.replace(created, update_time_ms=record.update_time_ms or created.update_time_ms)
         if isinstance(created, Execution):
             ran = record.state == RUNNING
             created = msgspec.structs.replace(
@@ -372,17 +353,15 @@ class _Importer:
             if record.asset:
                 created = await self._version(txn, created, record, serials[1], assets)
         elif created.type == REGISTERED_MODEL_TYPE and created.name not in assets:  # it may have no versions
-            await self._ensure_model(txn, created.name or "", serials[1], assets)
+            name = created.name or ""
+            with suppress(InvalidValue):  # an asset of another kind has the name, and the versions are renamed
+                assets[name] = await metadata.backend.assets.ensure_asset(txn, "model", name, serials[1])
         await metadata.backend.writer.create(txn, typedef, created, imported=True)
         for tag, value in itertools.islice(record.tags.items(), _TAGS_WITH_OBJECT):
             metadata.backend.tags.write_tag(txn, created.id, tag, None, value)
         if isinstance(created, Artifact) and created.state == PURGED:
             txn.put(metadata.keys.tombstone(created.id))
         return created
-
-    async def _ensure_model(self, txn: TransactionBuilder, name: str, serial: int, assets: dict[str, Asset]) -> None:
-        with suppress(InvalidValue):  # an asset of another kind has the name, and the versions are renamed
-            assets[name] = await self._metadata.backend.assets.ensure_asset(txn, "model", name, serial)
 
     async def _version(
         self, txn: TransactionBuilder, created: Artifact, record: ObjectRecord, serial: int, assets: dict[str, Asset]
@@ -495,10 +474,3 @@ class _Importer:
 
 def _concurrent_import(_item: object) -> NotCommitted:
     return AlreadyExists("another import of the same records is in progress")
-
-
-def _batched(items: Iterable[Any], size: int) -> Iterable[tuple[Any, ...]]:
-    """`itertools.batched`, which Python 3.11 lacks."""
-    source = iter(items)
-    while group := tuple(itertools.islice(source, size)):
-        yield group

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterator
 from contextlib import ExitStack
+from itertools import groupby
+from operator import itemgetter
 from pathlib import Path
 from typing import Any, Final, get_args
 
@@ -46,16 +48,8 @@ def _schema(kind: type) -> pa.Schema:
 
 def _rows(record: Record) -> list[dict[str, Any]]:
     if isinstance(record, PointsRecord):
-        return [
-            {
-                "object": record.object,
-                "metric": record.metric,
-                "step": step,
-                "value": unescape_floats(value),
-                "time_ms": time,
-            }
-            for step, value, time in record.points
-        ]
+        points = ((step, unescape_floats(value), time_ms) for step, value, time_ms in record.points)
+        return [dict(zip(_POINTS.names, (record.object, record.metric, *point), strict=True)) for point in points]
     row = msgspec.structs.asdict(record)
     return [
         {
@@ -118,13 +112,9 @@ def _records(path: Path, kind: type) -> Iterator[Record]:
     for batch in pq.ParquetFile(path).iter_batches(batch_size=_batch_rows(kind)):
         rows = batch.to_pylist()
         if kind is PointsRecord:
-            begin = 0
-            for at in range(1, len(rows) + 1):
-                here = rows[begin]
-                if at == len(rows) or (rows[at]["object"], rows[at]["metric"]) != (here["object"], here["metric"]):
-                    points = [(row["step"], escape_floats(row["value"]), row["time_ms"]) for row in rows[begin:at]]
-                    yield PointsRecord(object=here["object"], metric=here["metric"], points=points)
-                    begin = at
+            for (owner, metric), group in groupby(rows, itemgetter("object", "metric")):
+                points = [(row["step"], escape_floats(row["value"]), row["time_ms"]) for row in group]
+                yield PointsRecord(object=owner, metric=metric, points=points)
             continue
         for row in rows:
             given = {

@@ -12,12 +12,13 @@ from typing import Final
 import msgspec
 
 from replica.datasets.content.errors import ContentError
+from replica.metadata.batching import map_concurrently
 from replica.metadata.errors import InvalidValue
 from replica.metadata.identifiers import padded_native_id
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.traces import model
 from replica.metadata.traces.model import SOURCE_RUN, Span, Trace, TraceInfo
-from replica.metadata.traces.store import TraceStore, map_concurrently, split_by_size
+from replica.metadata.traces.store import TraceStore, split_by_size
 from replica.metadata.transfer.files import TransferFileError
 from replica.metadata.transfer.records import LeftOut, TraceRecord
 from replica.metadata.transfer.report import ImportReport

@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from replica.client.errors import InvalidArgument, PermissionDenied
+from replica.metadata.batching import map_concurrently
 from replica.metadata.mlflow.errors import MlflowError, invalid, not_found
 from replica.metadata.mlflow.experiments import ExperimentStore, require_active
 from replica.metadata.mlflow.files import require_write_access
@@ -22,7 +23,7 @@ from replica.metadata.store import AsyncMetadata
 from replica.metadata.traces.files import check_size, merge_spans
 from replica.metadata.traces.model import DERIVED_TAGS, FINALIZED, Span, SpanBatch, TraceInfo, TraceRecord
 from replica.metadata.traces.records import PendingLinks, decode_links
-from replica.metadata.traces.store import BATCHES_MAX, TraceStore, map_concurrently
+from replica.metadata.traces.store import BATCHES_MAX, TraceStore
 
 LINKS_MAX: Final = 100
 

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import Final
 
+from replica.metadata.batching import map_concurrently
 from replica.metadata.identifiers import mlflow_experiment_id
 from replica.metadata.mlflow.errors import invalid
 from replica.metadata.mlflow.experiments import ExperimentStore
@@ -33,7 +34,7 @@ from replica.metadata.storage.trace_keys import TIME_MS_MAX, position
 from replica.metadata.traces.files import merge_spans
 from replica.metadata.traces.model import SESSION, SIZE_STATS, Span, TraceRecord, parse_json
 from replica.metadata.traces.records import OVERFLOW, PAGE_RECORDS, SESSION_ASSESSED
-from replica.metadata.traces.store import TraceStore, map_concurrently, split_by_size
+from replica.metadata.traces.store import TraceStore, split_by_size
 
 PAGE_TRACES_MAX: Final = 500
 EXPERIMENTS_MAX: Final = 1000

@@ -14,7 +14,6 @@ from typing import Any, Final, TypeAlias
 import msgspec
 from msgspec.structs import replace
 
-from replica.metadata.objects.tags import split_tags
 from replica.metadata.transfer.mlflow.job import ImportJob, fingerprint
 
 Fields: TypeAlias = Mapping[str, Any]
@@ -112,8 +111,7 @@ class Merge:
     async def write_tags(self, identity: int, ours: Fields, changes: Fields) -> None:
         """Apply and count the changes of an object's tags."""
         tags = select("tags", changes)
-        for batch in split_tags(tags) if tags else ():
-            await self._job.backend.tags.tag(identity, batch)
+        await self._job.write_tags(identity, tags)
         for key, value in tags.items():
             self._job.count_change("tags", ours.get(f"tags.{key}"), value)
 

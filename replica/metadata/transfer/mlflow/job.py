@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-import itertools
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from typing import Any, Final, TypeVar
 
 import msgspec
 
 from replica.client import Delete, Put
-from replica.client.errors import Conflict, NotCommitted
+from replica.client.errors import Conflict
 from replica.kv.operations import Transaction
-from replica.metadata.errors import AlreadyExists, Referenced
+from replica.metadata.batching import batched
+from replica.metadata.errors import Referenced
 from replica.metadata.metrics.series import STEP_MAX
 from replica.metadata.metrics.summaries import point_order
 from replica.metadata.mlflow import MlflowStore
@@ -22,7 +22,7 @@ from replica.metadata.model import NAME_BYTES_MAX, SERIAL_BITS, AnyObject, Artif
 from replica.metadata.objects.tags import TAG_BYTES_MAX, split_tags, tag_bytes_max
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.transfer.mlflow.schema import DERIVED_TABLES
-from replica.metadata.transfer.mlflow.source import SourceDatabase
+from replica.metadata.transfer.mlflow.source import Row, SourceDatabase
 from replica.metadata.transfer.report import ImportReport, TableCount
 
 T = TypeVar("T")
@@ -201,7 +201,11 @@ class ImportJob:
 
     async def replace_former(self, former: AnyObject, current: int) -> None:
         """Delete an artifact that an earlier release imported, unless it is in use. Its successor gets its tags."""
-        await self.add_tags(current, await self.metadata.tags(former))
+        tags = await self.metadata.tags(former)
+        ours = await self.backend.tags.tags(current) if tags else {}
+        missing = {key: value for key, value in tags.items() if key not in ours}
+        await self.write_tags(current, missing)
+        self.count("tags", added=len(missing))
         try:
             await self.metadata.delete(former)
         except Referenced as error:
@@ -221,18 +225,27 @@ class ImportJob:
         self.leave(table, reason, len(pairs) - len(kept))
         return kept
 
-    async def add_tags(self, identity: int, tags: Mapping[str, str]) -> None:
-        """Add the tags that an object lacks."""
-        ours = await self.backend.tags.tags(identity) if tags else {}
-        missing = {key: value for key, value in tags.items() if key not in ours}
-        for batch in split_tags(missing) if missing else ():
+    async def write_tags(self, identity: int, tags: Mapping[str, str | None]) -> None:
+        """Set or remove any number of tags."""
+        for batch in split_tags(tags) if tags else ():
             await self.backend.tags.tag(identity, batch)
-        self.count("tags", added=len(missing))
+
+    async def import_points(
+        self, table: str, owner: str, identity: int, to_point: Callable[[Row], tuple[str, Point]], *, fresh: bool
+    ) -> bool:
+        """Add the points that an owner has in a table to an object, and return True if none is left out."""
+        complete = True
+        async for rows in self.source.batches(table, owner):
+            points = [(name, each) for name, each in map(to_point, rows) if _is_point(name, each.step, each.time_ms)]
+            self.imported(table, len(points))
+            self.leave(table, "points whose step or name is out of range", len(rows) - len(points))
+            await self.add_points(identity, points, fresh=fresh)
+            complete &= len(points) == len(rows)
+        return complete
 
     async def add_points(self, identity: int, points: Iterable[tuple[str, Point]], *, fresh: bool) -> None:
         """Add the points that an object lacks, which is all if it is ``fresh``. They come sorted by metric and step."""
-        source = iter(points)
-        while batch := list(itertools.islice(source, BATCH_POINTS)):
+        for batch in batched(points, BATCH_POINTS):
             metrics: dict[str, dict[object, Point]] = {}
             for name, point in batch:
                 metrics.setdefault(name, {})[point_order(point)] = point
@@ -249,17 +262,12 @@ class ImportJob:
             self.count("points", added=added, there=len(batch) - added)
 
 
-def concurrent_import(_item: object) -> NotCommitted:
-    """Return the error for an origin key that appeared during a transaction."""
-    return AlreadyExists("another import of the same source is in progress")
-
-
 def is_name(text: object) -> bool:
     """Return True if the store accepts a text as a name or a key."""
     return isinstance(text, str) and 0 < len(text.encode()) <= NAME_BYTES_MAX and "\0" not in text
 
 
-def is_point(name: object, step: object, time_ms: object) -> bool:
+def _is_point(name: object, step: object, time_ms: object) -> bool:
     """Return True if the store can hold a point."""
     return is_name(name) and isinstance(step, int) and abs(step) <= STEP_MAX and isinstance(time_ms, int)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Any, Final, get_args
 
 from msgspec.structs import replace
@@ -16,7 +15,7 @@ from replica.metadata.properties import merge_properties
 from replica.metadata.transfer.mlflow.artifacts import ArtifactCopier
 from replica.metadata.transfer.mlflow.baselines import Baselines, Fields, Merge, prefixed
 from replica.metadata.transfer.mlflow.experiments import ExperimentImporter
-from replica.metadata.transfer.mlflow.job import ImportJob, fingerprint, is_point, shorten
+from replica.metadata.transfer.mlflow.job import ImportJob, fingerprint, shorten
 from replica.metadata.transfer.mlflow.moves import has_moved
 from replica.metadata.transfer.mlflow.registry import RegistryImporter
 from replica.metadata.transfer.mlflow.source import Row, metric_value
@@ -57,7 +56,7 @@ class LoggedModelImporter:
         tags = job.storable(
             "logged_model_tags", source.pairs("logged_model_tags", "tag_key", "tag_value", model_id=model_id)
         )
-        tags = self._registry.with_prompt_names(self._registry.with_names(tags, mapping.VERSIONS_TAG))
+        tags = self._registry.with_names(self._registry.with_names(tags, mapping.VERSIONS_TAG))
         location = str(row["artifact_location"] or "")
         uri, _ = await self._copier.copy(location, f"{mlflow_experiment_id(experiment)}/models/{model_id}/artifacts")
         details = mapping.LoggedDetails(
@@ -115,12 +114,13 @@ class LoggedModelImporter:
         missing = {key: value for key, value in params.items() if key not in ours}
         await job.store.logged_models.write_params(identity, missing)
         job.count("parameters", added=len(missing), there=len(params) - len(missing))
-        complete = True
-        async for batch in job.source.batches(POINTS_TABLE, model_id):
-            points = list(self._points(batch, run_id))
-            await job.add_points(identity, points, fresh=fresh)
-            complete &= len(points) == len(batch)
-        return complete
+
+        def to_point(row: Row) -> tuple[str, Point]:
+            labels = Metric(str(row["metric_name"]), 0, 0, None, None, row["dataset_name"], row["dataset_digest"])
+            name = mapping.series_name(labels, job.source.reference_to_run(row["run_id"]) or "", run_id)
+            return name, Point(row["metric_step"], metric_value(row["metric_value"]), row["metric_timestamp_ms"])
+
+        return await job.import_points(POINTS_TABLE, model_id, identity, to_point, fresh=fresh)
 
     async def _fields(self, here: Artifact) -> dict[str, Any]:
         return _to_fields(_details(here), await self._job.metadata.tags(here), deleted=is_deleted(here))
@@ -150,17 +150,6 @@ class LoggedModelImporter:
             await job.rewrite(here, custom=here.custom | {DELETED_PROPERTY: now_ms()})
             await merge.retire({"lifecycle_stage": DELETED})
             job.count("artifacts", removed=1)
-
-    def _points(self, rows: list[Row], source_run_id: str | None) -> Iterator[tuple[str, Point]]:
-        job, table = self._job, POINTS_TABLE
-        for row in rows:
-            labels = Metric(str(row["metric_name"]), 0, 0, None, None, row["dataset_name"], row["dataset_digest"])
-            name = mapping.series_name(labels, job.source.reference_to_run(row["run_id"]) or "", source_run_id)
-            if is_point(name, row["metric_step"], row["metric_timestamp_ms"]):
-                job.imported(table)
-                yield name, Point(row["metric_step"], metric_value(row["metric_value"]), row["metric_timestamp_ms"])
-            else:
-                job.leave(table, "points whose step or name is out of range")
 
 
 def _details(model: Artifact) -> mapping.LoggedDetails:

@@ -52,17 +52,13 @@ class RegistryImporter:
         """Return the name that a model of the source has here."""
         return name if (here := self.context(name, workspace)) is None else here.name or ""
 
-    def with_names(self, tags: dict[str, str], key: str) -> dict[str, str]:
-        """Use the names that models have here in a tag that lists versions."""
+    def with_names(self, tags: dict[str, str], key: str = LINKED_PROMPTS_TAG) -> dict[str, str]:
+        """Use the names that models have here in a tag that lists versions, by default those of prompts."""
         with suppress(KeyError, ValueError, TypeError, RecursionError):
             listed = json.loads(tags[key])
             if (renamed := [each | {"name": self.name_here(each["name"])} for each in listed]) != listed:
                 return tags | {key: json.dumps(renamed)}
         return tags
-
-    def with_prompt_names(self, tags: dict[str, str]) -> dict[str, str]:
-        """Use the names that prompts have here in the tags of a run, logged model or trace."""
-        return self.with_names(tags, LINKED_PROMPTS_TAG)
 
     async def import_models(self) -> None:
         """Import the models. Deletions and renames come first, because they free names."""

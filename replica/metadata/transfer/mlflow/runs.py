@@ -6,7 +6,6 @@ A run of the type ``MLflowRun``, from an earlier release, is completed in place.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
@@ -31,7 +30,7 @@ from replica.metadata.model import (
     Point,
     is_deleted,
 )
-from replica.metadata.objects.params import batches, write_params
+from replica.metadata.objects.params import put_params
 from replica.metadata.objects.spellings import parse_param, spelling_of
 from replica.metadata.objects.tags import decode_tag
 from replica.metadata.objects.types import RUN_PROPERTIES
@@ -41,7 +40,7 @@ from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.transfer.mlflow.artifacts import ArtifactCopier
 from replica.metadata.transfer.mlflow.baselines import Baselines, Fields, Merge, prefixed
 from replica.metadata.transfer.mlflow.experiments import ExperimentImporter
-from replica.metadata.transfer.mlflow.job import ImportJob, fingerprint, is_name, is_point, shorten
+from replica.metadata.transfer.mlflow.job import ImportJob, fingerprint, is_name, shorten
 from replica.metadata.transfer.mlflow.moves import has_moved
 from replica.metadata.transfer.mlflow.registry import RegistryImporter
 from replica.metadata.transfer.mlflow.source import Row, metric_value, run_id_here
@@ -92,7 +91,7 @@ class RunImporter:
         experiment = self._experiments.context(row["experiment_id"])
         if experiment is None:
             return
-        tags = job.storable("tags", self._registry.with_prompt_names(source.pairs("tags", run_uuid=given)))
+        tags = job.storable("tags", self._registry.with_names(source.pairs("tags", run_uuid=given)))
         params = job.storable("params", source.pairs("params", run_uuid=given))
         if PARENT_TAG in tags:
             tags[PARENT_TAG] = source.reference_to_run(tags[PARENT_TAG]) or ""
@@ -130,13 +129,13 @@ class RunImporter:
             return
         run, fresh = await self._store(info, tags, experiment, row, merge)
         await self._add_params(run.id, params, fresh=fresh)
-        left = job.report.tables["metrics"].left
-        async for batch in source.batches("metrics", given):
-            await job.add_points(run.id, self._points(batch), fresh=fresh)
-        await self._add_links(run.id, links)
+        complete = await job.import_points("metrics", given, run.id, _to_point, fresh=fresh)
+        for link in links:
+            ends = (link.artifact, run.id) if link.kind == "input" else (run.id, link.artifact)
+            await job.link(link.kind, *ends, link.role)
         await self._copier.record(run.id, uri, files)
         # A repeated import has to count the points that are left out again.
-        await merge.commit(content if job.report.tables["metrics"].left == left else b"")
+        await merge.commit(content if complete else b"")
 
     async def _store(
         self, info: RunInfo, tags: dict[str, str], experiment: Context, row: Row, merge: Merge
@@ -250,22 +249,8 @@ class RunImporter:
     async def _add_params(self, identity: int, params: dict[str, str], *, fresh: bool) -> None:
         ours = {} if fresh or not params else await self._job.metadata.params(identity)
         missing = {key: parse_param(text) for key, text in params.items() if key not in ours}
-        for batch in batches(missing):
-
-            async def build(txn: TransactionBuilder, batch: dict[str, Any] = batch) -> None:
-                await txn.require_object(self._keys, identity)
-                write_params(self._db, txn, identity, batch)
-
-            await self._db.transact("import", build)
+        await put_params(self._db, "import", identity, missing)
         self._job.count("parameters", added=len(missing), there=len(params) - len(missing))
-
-    def _points(self, rows: list[Row]) -> Iterator[tuple[str, Point]]:
-        for row in rows:
-            if is_point(row["key"], row["step"], row["timestamp"]):
-                self._job.imported("metrics")
-                yield row["key"], Point(row["step"], metric_value(row["value"], is_nan=row["is_nan"]), row["timestamp"])
-            else:
-                self._job.leave("metrics", "points whose step or name is out of range")
 
     async def _links(self, run_id: str) -> list[_Link]:
         """Return a run's inputs and outputs."""
@@ -287,11 +272,6 @@ class RunImporter:
                 job.imported("inputs")
         return list(links.values())
 
-    async def _add_links(self, run: int, links: list[_Link]) -> None:
-        for link in links:
-            ends = (link.artifact, run) if link.kind == "input" else (run, link.artifact)
-            await self._job.link(link.kind, *ends, link.role)
-
     async def _link_parent(self, row: Row) -> None:
         job = self._job
         child = await job.read(self._keys.external(run_id_here(row["run_uuid"])))
@@ -303,6 +283,10 @@ class RunImporter:
             await job.store.runs.write_parent(txn, int(child), parent)
 
         await self._db.transact("import", build, reading=True)
+
+
+def _to_point(row: Row) -> tuple[str, Point]:
+    return row["key"], Point(row["step"], metric_value(row["value"], is_nan=row["is_nan"]), row["timestamp"])
 
 
 def _to_fields(info: RunInfo, tags: dict[str, str]) -> dict[str, Any]:

@@ -86,7 +86,7 @@ class TraceImporter:
         metadata = source.pairs("trace_request_metadata", request_id=row["request_id"])
         if SOURCE_RUN in metadata:
             metadata[SOURCE_RUN] = source.reference_to_run(metadata[SOURCE_RUN]) or ""
-        info = to_trace_info(row, self._registry.with_prompt_names(tags), metadata)
+        info = to_trace_info(row, self._registry.with_names(tags), metadata)
         for each in source.rows("assessments", trace_id=info.trace_id):
             try:
                 info.assessments.append(to_assessment(each))

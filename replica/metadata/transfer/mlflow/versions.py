@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from replica.metadata.assets.stages import ACTIVE_STAGES, ARCHIVED_STAGE, NO_STAGE, STAGES
 from replica.metadata.assets.versions import next_version
+from replica.metadata.errors import AlreadyExists
 from replica.metadata.identifiers import MODEL_PREFIX, PROXY
 from replica.metadata.mlflow import MlflowError
 from replica.metadata.mlflow.models import mapping
@@ -23,7 +24,7 @@ from replica.metadata.model import (
 )
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.transfer.mlflow.baselines import Baselines, prefixed, select
-from replica.metadata.transfer.mlflow.job import ImportJob, concurrent_import, fingerprint
+from replica.metadata.transfer.mlflow.job import ImportJob, fingerprint
 from replica.metadata.transfer.mlflow.moves import MovedFiles, has_moved
 from replica.metadata.transfer.mlflow.registry import RegistryImporter, alias_fields, description_tag, version_fields
 from replica.metadata.transfer.mlflow.source import Row, run_id_here
@@ -170,7 +171,8 @@ class VersionImporter:
             if created.state == PURGED:
                 txn.put(self._keys.tombstone(created.id))
             if origin is not None:
-                await txn.require_absent(origin, concurrent_import)
+                taken = AlreadyExists("another import of the same source is in progress")
+                await txn.require_absent(origin, lambda _: taken)
                 txn.put(origin, b"%d" % created.id)
             return created
 
