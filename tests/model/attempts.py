@@ -62,7 +62,11 @@ def upload_spool(model, attempt):
         flush(model, attempt)
         if run.unfinished:
             run.end(FAILED, expired=True)
-    elif run not in model.runs or attempt not in run.attempts[:-1] or not _backfill(model, attempt):
+    elif (
+        run not in model.runs
+        or attempt not in run.attempts[:-1]
+        or not (attempt.backfills and _backfill(model, attempt))
+    ):
         return False
     model.spools.remove(attempt)
     return True
@@ -95,7 +99,7 @@ def _apply(model, attempt, record):
             if keep:
                 model.prune_versions(run, keep, name)
         case ("end", state) if run.unfinished:
-            if state == COMPLETE and run.deleted and not run.leased:
+            if run.deleted and not run.leased:
                 run.revive()  # it was deleted while it looked like a failure
             run.end(state)
 

@@ -16,11 +16,10 @@ from replica.metadata.identifiers import (
     DEFAULT_EXPERIMENT_ID,
     is_external_run_id,
     mlflow_experiment_id,
-    mlflow_run_id,
     padded_native_id,
 )
 from replica.metadata.lifecycle import editing, trash
-from replica.metadata.lifecycle.experiments import experiments_of
+from replica.metadata.lifecycle.experiments import experiments_of, read_experiments
 from replica.metadata.lifecycle.states import UNLEASED, report_state, write_run
 from replica.metadata.metrics.appender import RelatedKeys
 from replica.metadata.mlflow import mapping
@@ -28,7 +27,6 @@ from replica.metadata.mlflow.entities import ACTIVE, Pair, Run, RunData, RunInfo
 from replica.metadata.mlflow.errors import MlflowError, already_exists, invalid, not_found
 from replica.metadata.mlflow.experiments import ExperimentStore, normalize_id, require_active
 from replica.metadata.mlflow.mapping import PARENT_TAG, RUN_NAME_TAG, SPELLING
-from replica.metadata.mlflow.tags import split_tags, write_tags
 from replica.metadata.mlflow.validation import (
     KEY_CHARACTERS_MAX,
     TAG_CHARACTERS_MAX,
@@ -52,7 +50,6 @@ from replica.metadata.model import (
 from replica.metadata.properties import merge_properties, validate_name
 from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.database import reclaiming
-from replica.metadata.storage.keys import EdgeCode
 from replica.metadata.storage.transaction import TransactionBuilder
 
 IDS_CACHED_MAX: Final = 10_000
@@ -99,7 +96,7 @@ class RunStore:
         """Return the execution of a run, in any lifecycle stage. Raises `MlflowError`."""
         identity, revision = await self.locate(run_id, at)
         for run in await self._backend.reader.objects_at([identity] if identity else [], revision):
-            if isinstance(run, Execution) and mlflow_run_id(run) == run_id:
+            if isinstance(run, Execution) and run.mlflow_id == run_id:
                 return run
         raise missing_run(run_id)
 
@@ -110,8 +107,7 @@ class RunStore:
 
     async def describe(self, run: Execution, revision: int) -> RunInfo:
         """Return the attributes of an execution."""
-        (edges,) = await self._db.fetch_prefixes([self._keys.edges_of(run.id, EdgeCode.CONTEXTS)], revision)
-        return mapping.to_run_info(run, await self._experiments.id_among(edges, revision))
+        return mapping.to_run_info(run, mlflow_experiment_id(*await read_experiments(self._backend, run.id, revision)))
 
     async def find_for_update(
         self, txn: TransactionBuilder, run_id: str, related: RelatedKeys | None = None
@@ -124,7 +120,7 @@ class RunStore:
             key = self._keys.object(identity)
             await txn.prefetch([key, *(related(identity) if related else ())])
             run = None if (item := await txn.get(key)) is None else decode_object(item)
-            return run if isinstance(run, Execution) and mlflow_run_id(run) == run_id else None
+            return run if isinstance(run, Execution) and run.mlflow_id == run_id else None
 
         if not is_external_run_id(run_id):
             return await read(padded_native_id(run_id))
@@ -253,7 +249,6 @@ class RunStore:
     ) -> Execution:
         await self._backend.types.define_built_in(RUN_TYPE)
         serial = await self._db.serial()
-        first, *rest = split_tags(tags)
 
         async def write(txn: TransactionBuilder, experiment: Context) -> Execution:
             fields = mapping.run_fields(describe(experiment), deleted_time)
@@ -261,15 +256,14 @@ class RunStore:
             created = Execution(id=typedef.number << SERIAL_BITS | serial, type=RUN_TYPE, **fields)
             await write_run(self._backend, txn, None, created, lease=UNLEASED)
             await self._backend.writer.link(txn, "member", created.id, experiment.id)
-            await write_tags(self._backend, txn, created.id, first)
+            await self._backend.tags.write_first(txn, created.id, tags)
             if PARENT_TAG in tags:
                 await self.write_parent(txn, created.id, tags[PARENT_TAG])
             return created
 
         created = await self._experiments.transact("create run", experiment_id, write)
-        self._remember(mlflow_run_id(created), created.id)
-        for batch in rest:
-            await self._backend.tags.tag(created.id, batch)
+        self._remember(created.mlflow_id, created.id)
+        await self._backend.tags.write_others(created.id, tags)
         return created
 
 

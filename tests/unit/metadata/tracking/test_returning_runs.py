@@ -8,7 +8,6 @@ import pytest
 
 import synod
 from replica.metadata import AsyncMetadata, RunLost, WrongState
-from replica.metadata.identifiers import mlflow_run_id
 from replica.metadata.lifecycle import trash
 from replica.metadata.lifecycle.states import reclaim_run
 from replica.metadata.mlflow import MlflowStore
@@ -34,7 +33,7 @@ def lab(job):  # noqa: F811
 
 def delete(lab, what):
     if what == "run":
-        run_id = mlflow_run_id(lab.run)
+        run_id = lab.run.mlflow_id
         lab.mlflow(lambda api: api.runs.set_deleted(run_id, deleted=True))
     else:
         identity = str(lab.experiment().id)
@@ -90,6 +89,15 @@ def test_a_run_that_was_deleted_while_it_looked_dead_returns(lab, what, reclaims
     assert_survives(lab, run.id)
 
 
+def test_a_run_that_was_deleted_while_it_looked_dead_returns_when_it_is_preempted_later(lab):
+    run = lab.start()
+    expire_lease(lab, run)
+    delete(lab, "run")
+    run.log_artifact(b"a week of training", "final.pt")
+    run.finish(PREEMPTED)
+    assert_survives(lab, run.id)
+
+
 def test_the_deletion_of_a_live_run_stands(lab):
     with lab.start() as run:
         delete(lab, "run")
@@ -104,9 +112,10 @@ def test_a_deleted_run_that_is_complete_says_so(lab):
         lab.start()
 
 
-def test_gc_spares_a_run_that_an_earlier_release_resumed_after_its_deletion(lab):
-    lab.start().finish(PREEMPTED)
-    lab.start().finish()
+@pytest.mark.parametrize("key", [17, None])
+def test_gc_spares_a_run_that_an_earlier_release_resumed_after_its_deletion(lab, key):
+    lab.start(key=key).finish(PREEMPTED)
+    lab.start(key=None, resume=lab.run.id).finish()
     lab.md.update(lab.run, custom={DELETED_PROPERTY: 1})
     assert "resumed after" in lab.md.gc(grace_s=0).kept[lab.run.id]
 
@@ -157,8 +166,23 @@ def test_the_last_checkpoint_follows_attempts_in_any_order_of_arrival(lab, tmp_p
     assert synod.download(lab.run, "last.ckpt", endpoints=lab.store.url, prefix=lab.prefix).read_bytes() == b"%d" % last
 
 
+def test_an_older_spool_does_not_take_a_run_from_md_resume(lab, tmp_path, monkeypatch):
+    (failed := lab.start()).finish(PREEMPTED)
+    with monkeypatch.context() as patch:
+        patch.setenv("SYNOD_SPOOL", str(tmp_path / "node"))
+        early = lab.start(offline=True, step=0)
+        early.log_artifact(b"early", "epoch-1.pt", keep=1, pattern="epoch-*.pt")
+        early.finish(PREEMPTED)
+    with lab.md.resume(failed.id, step=0, ttl_s=600) as run:
+        run.log_metrics({"loss": 0.5})
+        run.log_artifact(b"final", "epoch-9.pt")
+        assert not lab.sync(tmp_path / "node")
+    lab.md.prune(run.id, 1, pattern="epoch-*.pt")
+    assert (lab.run.state, lab.values(), list(lab.md.files(run.id))) == ("COMPLETE", [0.5], ["epoch-9.pt"])
+
+
 def finish_in_mlflow(lab, status):
-    run_id = mlflow_run_id(lab.run)
+    run_id = lab.run.mlflow_id
     return lab.mlflow(lambda api: api.runs.update(run_id, status, int(time.time() * 1000) - 60_000, "renamed"))
 
 
@@ -168,7 +192,7 @@ def test_the_owner_of_a_run_decides_its_end_after_mlflow_has_finished_it(lab, st
     run = lab.start()
     assert finish_in_mlflow(lab, status).status == "RUNNING"
     run.finish(error)
-    info = lab.mlflow(lambda api: api.runs.info(mlflow_run_id(run.execution)))
+    info = lab.mlflow(lambda api: api.runs.info(run.execution.mlflow_id))
     assert (lab.run.state, lab.run.name) == (state, "renamed")
     assert info.end_time >= info.start_time - 1000
 
