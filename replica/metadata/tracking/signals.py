@@ -61,7 +61,7 @@ class SigtermWatch:
         self._seen: Any = None
         self._forking: set[int] = set()
         """The threads that have blocked the signal for the duration of a fork."""
-        if sys.platform != "win32":
+        if hasattr(os, "register_at_fork"):
             os.register_at_fork(before=self._block, after_in_parent=self._unblock, after_in_child=self._reset_in_child)
 
     def add(self, listener: Listener) -> None:

@@ -53,8 +53,9 @@ async def test_a_deleted_experiment_goes_after_the_grace_period_which_frees_its_
 
 async def test_a_deleted_experiment_stays_while_it_has_an_active_run(console):
     experiment = (await api(console, "experiments/create", name="exp"))["experiment_id"]
+    run = await train(console.md)
     await api(console, "experiments/delete", experiment_id=experiment)
-    await train(console.md)
+    await api(console, "runs/restore", run_id=f"{run.id:032x}")
     report = await console.md.gc(grace_s=0)
     assert (report.deleted, list(report.kept)) == ({}, [int(experiment)])
 
