@@ -54,7 +54,7 @@ from replica.console.settings import Settings
 from replica.console.visitors import Connect, Visitors
 from replica.datasets.content import ContentError
 from replica.metadata import NotFound, WrongLayout
-from replica.metadata.tracking.settings import artifact_location
+from replica.metadata.storage.addresses import artifact_location
 
 Handler = Callable[[Request], Awaitable[Response]]
 

@@ -7,7 +7,7 @@ import inspect
 from collections.abc import Callable, Iterable
 from contextlib import aclosing
 from operator import attrgetter
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
 from replica.metadata.arguments import as_tuple, needs_lookup
 
@@ -58,6 +58,12 @@ def delegate(path: str, method: Callable[Concatenate[Any, P], R]) -> Callable[Co
 
     wrapper: Any = call_async if inspect.iscoroutinefunction(method) else call
     return functools.update_wrapper(iterate if references and inspect.isasyncgenfunction(method) else wrapper, method)
+
+
+def forward(path: str, member: Callable[[Any], R]) -> R:
+    """Return a property that reads the property ``member`` of the attribute at ``path``, and has its docstring."""
+    name = cast("Any", member).fget.__name__
+    return cast("R", property(attrgetter(f"{path}.{name}"), doc=member.__doc__))
 
 
 def facade(cls: C) -> C:

@@ -220,10 +220,8 @@ def runs(
     It is indexed by id, newest first, with columns such as ``params.lr``, ``metrics.acc`` and ``tags.team``.
     `AsyncMetadata.runs` describes the arguments and errors; ``endpoints`` is as for `connect`.
     """
-    return CONNECTIONS.call(
-        _url(endpoints),
-        _own_options(),
-        lambda store: Metadata(store, prefix=prefix).runs(experiment, filter, deleted=deleted),
+    return _with_connection(
+        endpoints, lambda store: Metadata(store, prefix=prefix).runs(experiment, filter, deleted=deleted)
     )
 
 

@@ -2,24 +2,27 @@
 
 from __future__ import annotations
 
-import os
-from collections.abc import Callable, Iterable, Mapping
+import functools
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from types import TracebackType
-from typing import Any, Protocol, Self
+from typing import Any, Concatenate, ParamSpec, Protocol, Self
 
 from replica.client import AsyncStore, Store
 from replica.client.errors import Closed
-from replica.metadata.delegation import delegate, facade
+from replica.metadata.delegation import delegate, facade, forward
 from replica.metadata.errors import WrongState
 from replica.metadata.lifecycle.outputs import Output
-from replica.metadata.model import COMPLETE, Artifact, Execution
+from replica.metadata.model import COMPLETE, Artifact
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.tracking.owner import Owner
+from replica.metadata.tracking.recorder import Recorder
 from replica.metadata.tracking.run import Run
 from replica.metadata.tracking.signals import SIGTERM
 from replica.metadata.tracking.starter import RunStarter
 from replica.metadata.tracking.worker import Participant
+
+P = ParamSpec("P")
 
 
 class SyncMetadata(Protocol):
@@ -28,6 +31,18 @@ class SyncMetadata(Protocol):
     store: Store
 
     def _inner(self, store: AsyncStore) -> AsyncMetadata: ...
+
+
+def _storing(
+    method: Callable[Concatenate[Run, P], Awaitable[Artifact | None]], store: Callable[..., str | None]
+) -> Callable[Concatenate[SyncRun, P], Artifact | None]:
+    """Return the blocking form of a method that logs a file, which transfers it on the caller's thread."""
+
+    @functools.wraps(method)
+    def call(self: SyncRun, /, *args: P.args, **kwargs: P.kwargs) -> Artifact | None:
+        return self._published(store(self._started._recorder, *args, **kwargs))
+
+    return call
 
 
 @facade
@@ -63,40 +78,13 @@ class SyncRun:
             )
         return run
 
-    @property
-    def execution(self) -> Execution:
-        """See `Run.execution`."""
-        return self._started.execution
-
-    @property
-    def id(self) -> int:
-        """See `Run.id`."""
-        return self._started.id
-
-    @property
-    def ref(self) -> int | str:
-        """See `Run.ref`."""
-        return self._started.ref
-
-    @property
-    def mlflow_id(self) -> str:
-        """See `Run.mlflow_id`."""
-        return self._started.mlflow_id
-
-    @property
-    def held(self) -> bool:
-        """See `Run.held`."""
-        return self._started.held
-
-    @property
-    def is_owner(self) -> bool:
-        """See `Run.is_owner`."""
-        return self._started.is_owner
-
-    @property
-    def pending(self) -> bool:
-        """True once the run has ended with its result left in the spool, for ``synod md sync``."""
-        return self._started.pending
+    execution = forward("_started", Run.execution)
+    id = forward("_started", Run.id)
+    ref = forward("_started", Run.ref)
+    mlflow_id = forward("_started", Run.mlflow_id)
+    held = forward("_started", Run.held)
+    is_owner = forward("_started", Run.is_owner)
+    pending = forward("_started", Run.pending)
 
     def log(self, step: int, values: Mapping[str, Any]) -> None:
         """See `Run.log`."""
@@ -107,32 +95,8 @@ class SyncRun:
     set_tags = delegate("_started", Run.set_tags)
     log_input = delegate("_started", Run.log_input)
 
-    def log_artifact(
-        self,
-        source: Any,
-        name: str | None = None,
-        *,
-        keep: int | None = None,
-        pattern: str | None = None,
-        background: bool = False,
-    ) -> Artifact | None:
-        """See `Run.log_artifact`."""
-        recorder = self._started._recorder
-        return self._published(recorder.store_artifact(source, name, keep, pattern, background=background))
-
-    def log_model(
-        self,
-        path: str | os.PathLike[str],
-        name: str,
-        *,
-        aliases: str | Iterable[str] = (),
-        properties: Mapping[str, Any] | None = None,
-        keep: int | None = None,
-        background: bool = False,
-    ) -> Artifact | None:
-        """See `Run.log_model`."""
-        recorder = self._started._recorder
-        return self._published(recorder.store_model(path, name, aliases, properties, keep, background=background))
+    log_artifact = _storing(Run.log_artifact, Recorder.store_artifact)
+    log_model = _storing(Run.log_model, Recorder.store_model)
 
     def _published(self, external_id: str | None) -> Artifact | None:
         if external_id is None:

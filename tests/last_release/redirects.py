@@ -60,6 +60,16 @@ def forward_names(module, homes):
     module.__class__ = Forwarding
 
 
+def forwarding_method(home):
+    """Return a method that calls the function ``MODULE:NAME`` with its instance."""
+
+    def method(self, *args, **kwargs):
+        function = getattr(*locate(home))
+        return function(self, *args, **kwargs)
+
+    return method
+
+
 def forwarding_property(path):
     """Return a property that reads and writes the dotted ``path`` of its instance."""
     *steps, last = path.split(".")
@@ -107,7 +117,8 @@ class Redirector:
         for name, path in homes.items():
             if "." in name:
                 owner, attribute = name.split(".")
-                setattr(getattr(module, owner), attribute, forwarding_property(path))
+                member = forwarding_method(path) if ":" in path else forwarding_property(path)
+                setattr(getattr(module, owner), attribute, member)
 
 
 def install(moved):

@@ -2,6 +2,8 @@
 
 from datetime import UTC, datetime
 
+from replica.metadata.traces.model import Trace
+
 V2, V3 = "/api/2.0/mlflow/", "/api/3.0/mlflow/"
 
 
@@ -78,3 +80,12 @@ class TraceClient:
             if "next_page_token" not in page:
                 return ids
             request["page_token"] = page["next_page_token"]
+
+
+async def read_traces(traces, revision):
+    """Yield the whole traces of a `TraceStore`, each with the native id of its experiment."""
+    async for page in traces.table.pages(revision, None):
+        for record in page:
+            directory = traces.files.upload_directory(record)
+            uploads = {name: traces.files.read(f"{directory}/{name}") for name in traces.files.list_uploads(record)}
+            yield record.experiment, Trace(record.info, await traces.spans(record), uploads)

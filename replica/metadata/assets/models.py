@@ -180,8 +180,7 @@ class ModelStore:
         """Write a model's context, which is created if need be, with a new update time or name."""
         writer = self._writer
         typedef = await self._types.type_in(txn, "context", REGISTERED_MODEL_TYPE)
-        key = self._keys.name(typedef.number, asset.name)
-        if (item := await txn.get(key)) is None:
+        if (item := await txn.get(self._keys.name(typedef.number, asset.name))) is None:
             created_ms = await self.created_ms(asset, txn.revision) or time_ms or now_ms()
             context = new_object(Context, typedef, await self._db.serial(), name=name or asset.name)
             context = msgspec.structs.replace(context, create_time_ms=created_ms, update_time_ms=time_ms or created_ms)
@@ -191,12 +190,8 @@ class ModelStore:
         assert isinstance(before, Context)
         if time_ms is None:
             return before
-        context = msgspec.structs.replace(before, name=name or asset.name, update_time_ms=time_ms, revision=0)
-        if name is not None and name != asset.name:
-            txn.delete(key)
-            await writer.claim_name(txn, typedef, name, context.id)
-        writer.write(txn, typedef, before, context)
-        return context
+        after = msgspec.structs.replace(before, name=name or asset.name, update_time_ms=time_ms)
+        return await writer.replace(txn, before, after)
 
     async def write_transition(
         self, txn: TransactionBuilder, asset: Asset, version: Artifact, stage: str, *, archive_others: bool
@@ -250,9 +245,7 @@ class ModelStore:
         """Register a run's upload: with ``aliases`` as a model's next version, else as a file. Its type is defined."""
         serial, properties = await self._db.serial(), fields.pop("properties", {})
         if aliases is None:
-            typedef = await self._types.type_in(txn, "artifact", FILE_TYPE)
-            created = new_object(Artifact, typedef, serial, name=name, custom=properties, **fields)
-            await self._writer.create(txn, typedef, created)
+            created = await self._writer.add_artifact(txn, FILE_TYPE, serial, name=name, custom=properties, **fields)
         else:
             asset = await self._assets.ensure_asset(txn, "model", name, serial)
             created = await self._assets.add_version(txn, asset, properties=properties, **fields)

@@ -304,13 +304,8 @@ class AssetStore:
 
     async def rewrite(self, txn: TransactionBuilder, before: Artifact, **changes: Any) -> Artifact:
         """Add changes of an artifact's fields to a transaction that has read it. Only a version may get a new name."""
-        typedef = await self._types.type_in(txn, "artifact", before.type)
-        after = msgspec.structs.replace(before, **{"update_time_ms": now_ms(), "revision": 0, **changes})
-        if after.name != before.name:
-            txn.delete(self._keys.name(typedef.number, before.name or ""))
-            await self._writer.claim_name(txn, typedef, after.name or "", before.id)
-        self._writer.write(txn, typedef, before, after)
-        return after
+        after = msgspec.structs.replace(before, **{"update_time_ms": now_ms(), **changes})
+        return await self._writer.replace(txn, before, after)
 
     async def references(self, txn: TransactionBuilder, identity: int) -> list[str]:
         """Describe the references to an artifact. One that is added concurrently makes the transaction conflict."""

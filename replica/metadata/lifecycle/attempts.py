@@ -13,7 +13,7 @@ import hashlib
 import math
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -82,17 +82,16 @@ async def find_run(backend: Backend, ref: int | str) -> tuple[AnyObject | None, 
     return None if item is None else await backend.reader.get(int(item.value), at=revision), revision
 
 
+def bind_run(backend: Backend, header: Header, run: AnyObject, **changes: Any) -> Header:
+    """Return a header that identifies a stored run."""
+    return replace(header, id=run.id, created_ms=run.create_time_ms, store=backend.files.identity.id, **changes)
+
+
 def bind_header(backend: Backend, header: Header, run: AnyObject, stored: StoredAttempt) -> Header:
     """Return the header of a process that belongs to a stored attempt."""
     assert header.attempt is not None
-    return replace(
-        header,
-        id=run.id,
-        created_ms=run.create_time_ms,
-        store=backend.files.identity.id,
-        turn=SUPERSEDED if stored.fence is None else stored.fence,
-        attempt=replace(header.attempt, owner=stored.key, first_step=stored.first_step),
-    )
+    attempt = replace(header.attempt, owner=stored.key, first_step=stored.first_step)
+    return bind_run(backend, header, run, turn=SUPERSEDED if stored.fence is None else stored.fence, attempt=attempt)
 
 
 def restarts_since(launch: Launch, other: Launch) -> int:

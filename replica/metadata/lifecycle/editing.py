@@ -7,10 +7,11 @@ from typing import Final
 from msgspec.structs import replace
 
 from replica.metadata.backend import Backend
+from replica.metadata.errors import WrongState
 from replica.metadata.identifiers import artifact_uri_of, mlflow_experiment_id
-from replica.metadata.lifecycle.experiments import ensure_experiment, read_experiment, require_active, write_membership
+from replica.metadata.lifecycle.experiments import ensure_experiment, read_experiment, write_membership
 from replica.metadata.lifecycle.states import read_run
-from replica.metadata.model import ARTIFACT_URI, EXPERIMENT
+from replica.metadata.model import ARTIFACT_URI, EXPERIMENT, is_deleted
 from replica.metadata.properties import validate_name
 from replica.metadata.storage.keys import EdgeCode, trailing_id
 from replica.metadata.storage.transaction import TransactionBuilder
@@ -37,8 +38,8 @@ async def move_run(backend: Backend, identity: int, experiment: int | str) -> No
         before, target = await read_run(backend, txn, identity), experiment
         if isinstance(target, str):
             target = await ensure_experiment(backend, txn, target, await backend.db.serial())
-        if target not in txn.created:
-            require_active(await read_experiment(backend, txn, target))
+        if target not in txn.created and is_deleted(found := await read_experiment(backend, txn, target)):
+            raise WrongState(f"{found.label} is marked as deleted: restore it first")
         uri = artifact_uri_of(before, mlflow_experiment_id(*await write_membership(backend, txn, identity, target)))
         await backend.writer.replace(txn, before, replace(before, custom={**before.custom, ARTIFACT_URI: uri}))
 
@@ -51,18 +52,11 @@ async def write_parent(backend: Backend, txn: TransactionBuilder, identity: int,
     former = [] if is_new else await txn.get_prefix(keys.edges_of(identity, EdgeCode.PARENT_RUN))
     for key in (key for edge in former for key in keys.edge("part", identity, trailing_id(edge.key))):
         txn.delete(key)
-    if parent is not None and (is_new or await _is_acyclic(backend, txn, identity, parent)):
-        await backend.writer.link(txn, "part", identity, parent)
+    if parent is not None:
+        ancestors = (
+            () if is_new else await backend.writer.read_ancestors(txn, parent, EdgeCode.PARENT_RUN, ANCESTORS_MAX)
+        )
+        if identity not in ancestors and len(ancestors) <= ANCESTORS_MAX:
+            await backend.writer.link(txn, "part", identity, parent)
     txn.touched[identity] = None
     return bool(former)
-
-
-async def _is_acyclic(backend: Backend, txn: TransactionBuilder, identity: int, ancestor: int) -> bool:
-    for _ in range(ANCESTORS_MAX):
-        if ancestor == identity:
-            return False
-        edges = await txn.get_prefix(backend.keys.edges_of(ancestor, EdgeCode.PARENT_RUN))
-        if not edges:
-            return True
-        ancestor = trailing_id(edges[0].key)
-    return False

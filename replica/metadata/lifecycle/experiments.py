@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from replica.metadata.backend import Backend
-from replica.metadata.errors import NotFound, WrongState
+from replica.metadata.errors import NotFound
 from replica.metadata.identifiers import artifact_uri_of, mlflow_experiment_id
-from replica.metadata.model import EXPERIMENT, Context, Execution, is_deleted
+from replica.metadata.model import EXPERIMENT, Context, Execution
 from replica.metadata.objects.writer import new_object
 from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.keys import EdgeCode, trailing_id, type_number
@@ -69,10 +69,3 @@ async def write_membership(backend: Backend, txn: TransactionBuilder, run: int, 
         txn.delete(key)
     await backend.writer.link(txn, "member", run, experiment)
     return former
-
-
-def require_active(experiment: Context) -> Context:
-    """Return an experiment unless it is soft-deleted. Raises `WrongState`."""
-    if is_deleted(experiment):
-        raise WrongState(f"{experiment.label} is marked as deleted: restore it first")
-    return experiment

@@ -149,9 +149,8 @@ class Publication:
         self._serials = self._serials or [await backend.db.serial() for _ in self._outputs]
         found, roles = [], {}
         for output, serial in zip(self._outputs, self._serials, strict=True):
-            typedef = await backend.types.type_in(txn, "artifact", output.arguments["type"])
-            created = new_object(Artifact, typedef, serial, **_fields(output.arguments))
-            await backend.writer.create(txn, typedef, created)
+            arguments = output.arguments
+            created = await backend.writer.add_artifact(txn, arguments["type"], serial, **_fields(arguments))
             roles[created.id] = output.role
             found.append(created)
         await backend.writer.link_outputs(txn, self._run, roles)

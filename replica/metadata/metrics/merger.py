@@ -22,6 +22,7 @@ from replica.client.errors import Conflict, SynodError
 from replica.client.ranges import successor
 from replica.client.transport.background import spawn_background
 from replica.kv.operations import Add, Added, DeleteRange, Ranged, Simple, Transacted, prefix_end
+from replica.metadata.batching import batched, map_concurrently
 from replica.metadata.metrics import columns, envelopes
 from replica.metadata.metrics.rewrite import WRITES_MAX, Rewrite, run_rewrite
 from replica.metadata.metrics.rows import TAIL_WEIGHT, Row, Tail, TailReader, row_weight
@@ -133,8 +134,7 @@ class Merger:
             task = self._tasks[key] = Context().run(spawn_background, asyncio.get_running_loop(), run(), "synod-merge")
 
     async def _merge_many(self, owners: Sequence[int]) -> None:
-        for at in range(0, len(owners), OBJECTS_AT_ONCE):
-            await asyncio.gather(*map(self.merge, owners[at : at + OBJECTS_AT_ONCE]))
+        await map_concurrently(self.merge, owners, OBJECTS_AT_ONCE)
 
     async def _merge(self, rewrite: Rewrite) -> None:
         tail = await self._tails.read(rewrite.owner, rewrite.revision)
@@ -142,8 +142,7 @@ class Merger:
         for part in _split(tail):
             await rewrite.flush()
             names = part.names
-            for at in range(0, len(names), METRICS_AT_ONCE):
-                batch = names[at : at + METRICS_AT_ONCE]
+            for batch in batched(names, METRICS_AT_ONCE):
                 keys = [self._keys.summary(rewrite.owner, name, MERGED_WRITER) for name in batch]
                 stored = await self._db.fetch_all(keys, rewrite.revision)
                 plan = partial(self._metric_writes, rewrite, part, grown)
@@ -187,8 +186,7 @@ class Merger:
                 return
         # Newer rows stay. If the oldest row exists, no other merge has deleted any of these.
         size = len(tail.rows) if len({row.writer for row in tail.rows}) < WRITES_MAX else WRITES_MAX - 1
-        for at in range(0, len(tail.rows), size):
-            rows = tail.rows[at : at + size]
+        for rows in batched(tail.rows, size):
             writes: list[Simple] = [Add(counter, -sum(row_weight(row.metrics) for row in rows))]
             for _, written in groupby(sorted(rows, key=attrgetter("key")), key=attrgetter("writer")):
                 keys = [row.key for row in written]

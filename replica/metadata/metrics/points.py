@@ -16,6 +16,7 @@ import msgspec
 
 from replica.kv.operations import Simple
 from replica.metadata.arguments import as_dict, as_int, as_tuple, id_of
+from replica.metadata.batching import map_concurrently
 from replica.metadata.errors import InvalidValue, RunLost
 from replica.metadata.metrics.appender import Appender
 from replica.metadata.metrics.chunks import ChunkStore, by_window
@@ -137,15 +138,11 @@ class PointStore:
                 curve.extend(batch)
             return curve
 
+        logged = await map_concurrently(lambda owner: self.metric_names(owner, at=revision), owners, CURVES_AT_ONCE)
         wanted: list[tuple[int, str]] = []
-        for begin in range(0, len(owners), CURVES_AT_ONCE):
-            batch = owners[begin : begin + CURVES_AT_ONCE]
-            logged = await asyncio.gather(*(self.metric_names(owner, at=revision) for owner in batch))
-            for owner, known in zip(batch, logged, strict=True):
-                wanted += [(owner, name) for name in (known if only is None else only) if only is None or name in known]
-        curves: list[PackedCurve] = []
-        for begin in range(0, len(wanted), CURVES_AT_ONCE):
-            curves.extend(await asyncio.gather(*(read(*pair) for pair in wanted[begin : begin + CURVES_AT_ONCE])))
+        for owner, known in zip(owners, logged, strict=True):
+            wanted += [(owner, name) for name in (known if only is None else only) if only is None or name in known]
+        curves = await map_concurrently(lambda pair: read(*pair), wanted, CURVES_AT_ONCE)
         if sum(len(curve.steps) for curve in curves) > UNPACKED_POINTS_MAX:
             return Curves(cast("list[Curve]", curves))  # it unpacks them
         return Curves(curve.unpack() for curve in curves)

@@ -20,6 +20,7 @@ import msgspec
 
 from replica.client import Delete, KeyValue, Put
 from replica.metadata.arguments import as_tuple, id_of
+from replica.metadata.batching import map_concurrently
 from replica.metadata.metrics.rows import Row, TailReader
 from replica.metadata.metrics.tail_summaries import TailSummaryCache
 from replica.metadata.model import MetricSummary, Point, Ref
@@ -218,11 +219,10 @@ class SummaryStore:
         )
         groups = iter(stored)
         items = {owner: [item for _ in chosen for item in next(groups)] for owner in ids}
-        live, unmerged = list(counters), dict[int, list[WriterSummary]]()
-        for at in range(0, len(live), TAILS_AT_ONCE):
-            batch = live[at : at + TAILS_AT_ONCE]
-            reads = (self._unmerged(counters[owner], items[owner], only, revision) for owner in batch)
-            unmerged.update(zip(batch, await asyncio.gather(*reads), strict=True))
+        tails = await map_concurrently(
+            lambda owner: self._unmerged(counters[owner], items[owner], only, revision), list(counters), TAILS_AT_ONCE
+        )
+        unmerged = dict(zip(counters, tails, strict=True))
         return [with_tail(items[owner], unmerged.get(owner, ())) for owner in ids]
 
     async def _unmerged(

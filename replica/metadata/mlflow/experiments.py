@@ -141,10 +141,6 @@ class ExperimentStore:
             raise _missing_experiment(experiment_id)
         return experiment
 
-    async def among(self, ids: Sequence[int], revision: int) -> dict[int, Context]:
-        """Return those of the objects that are experiments, by native id."""
-        return await experiments_among(self._backend, ids, revision)
-
     async def get(self, experiment_id: str) -> Experiment:
         """Return an experiment by id. Raises `MlflowError`."""
         require("experiment_id", experiment_id)
@@ -258,7 +254,7 @@ class ExperimentStore:
     async def _by_name(self, name: str, revision: int) -> Context | None:
         typedef = await self._backend.types.find_type("context", EXPERIMENT, revision)
         ids = await self._backend.reader.ids_by_name([typedef] if typedef else [], [name], revision)
-        return next(iter((await self.among(list(ids), revision)).values()), None)
+        return next(iter((await experiments_among(self._backend, ids, revision)).values()), None)
 
     async def _with_tags(self, found: Sequence[Context], revision: int) -> list[Experiment]:
         tags = await self._backend.tags.tags_at([each.id for each in found], revision)

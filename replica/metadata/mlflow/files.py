@@ -13,7 +13,6 @@ from replica.metadata.errors import NotFound, WrongState
 from replica.metadata.identifiers import MODEL_PREFIX, padded_native_id
 from replica.metadata.model import FILE_TYPE, LIVE, Artifact, now_ms
 from replica.metadata.objects.file_registry import Registration
-from replica.metadata.objects.writer import updated_object
 from replica.metadata.space.garbage import FileGroup
 from replica.metadata.storage.codec import encode
 from replica.metadata.storage.file_paths import PARENTS, STORES, enclosing_paths, hash_path, parse_path
@@ -101,8 +100,7 @@ async def record_upload(
         before = await backend.writer.read_for_update(txn, int(external.value))
         if not isinstance(before, Artifact) or before.state != LIVE:
             raise WrongState(f"{before.label} is archived or purged, and cannot be changed")
-        typedef = await backend.types.type_in(txn, "artifact", before.type)
-        backend.writer.write(txn, typedef, before, updated_object(typedef, before, {}, uri=uri, digest=digest))
+        await backend.assets.rewrite(txn, before, uri=uri, digest=digest)
 
     await backend.types.define_built_in(FILE_TYPE)
     await backend.db.transact("log artifact", build)

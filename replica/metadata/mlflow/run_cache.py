@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 from bisect import bisect_left, insort
 from collections.abc import Iterable, Sequence
+from functools import partial
 from itertools import pairwise
 from operator import attrgetter
 from typing import Any, Final
@@ -21,8 +22,10 @@ from replica.client import KeyValue
 from replica.client.ranges import FEW_KEYS, PAGE_KEYS_MAX, successor
 from replica.kv.operations import TRANSACTION_OPERATIONS_MAX, prefix_end
 from replica.metadata.backend import Backend
+from replica.metadata.batching import map_concurrently
 from replica.metadata.errors import StaleRevision
 from replica.metadata.identifiers import DEFAULT_EXPERIMENT_ID, mlflow_experiment_id
+from replica.metadata.lifecycle.experiments import experiments_among
 from replica.metadata.mlflow import mapping
 from replica.metadata.mlflow.ended_runs import EndedRuns
 from replica.metadata.mlflow.entities import RunInfo
@@ -157,23 +160,16 @@ class RunCache:
 
     async def _changes(self, first: bytes, last: bytes, revision: int) -> list[KeyValue]:
         """Return the keys of a range that were written after the cache's revision."""
-
-        async def read(since: int, until: int) -> list[KeyValue]:
-            pages = self._db.scan(first, last, until, page=FEW_KEYS, changed_since=since)
-            return [item async for page in pages for item in page]
-
         steps = list(pairwise([*range(self.revision, revision, STEP_REVISIONS), revision]))
-        found: list[KeyValue] = []
-        for at in range(0, len(steps), FETCHES_MAX):
-            for part in await asyncio.gather(*(read(*each) for each in steps[at : at + FETCHES_MAX])):
-                found += part
-        return found
+        read = partial(self._db.read_range, first, last, page=FEW_KEYS)
+        parts = await map_concurrently(lambda step: read(step[1], changed_since=step[0]), steps, FETCHES_MAX)
+        return [item for part in parts for item in part]
 
     async def _read_rows(self, ids: Sequence[int], revision: int) -> list[Row]:
         objects = await self._backend.reader.read_stored(ids, revision)
         edges = await self._db.fetch_prefixes([self._keys.edges_of(each, EdgeCode.CONTEXTS) for each in ids], revision)
         contexts = [[trailing_id(item.key) for item in items] for items in edges]
-        experiments = await self._experiments.among([each for some in contexts for each in some], revision)
+        experiments = await experiments_among(self._backend, [each for some in contexts for each in some], revision)
         rows: list[Row] = []
         for run, some in zip(objects, contexts, strict=True):
             if isinstance(run, Execution):

@@ -40,11 +40,10 @@ from replica.metadata.mlflow.validation import (
     validate_length,
     validate_time,
 )
-from replica.metadata.model import DATASET_REFERENCE_TYPE, Artifact, EdgeKind, Execution, Point
+from replica.metadata.model import DATASET_REFERENCE_TYPE, EdgeKind, Execution, Point
 from replica.metadata.objects.params import decode_param, write_params
 from replica.metadata.objects.spellings import format_param, parse_param, spelling_of
 from replica.metadata.objects.tags import TAG_BYTES_MAX, TRANSACTION_CHARACTERS, decode_tag, split_tags
-from replica.metadata.objects.writer import new_object
 from replica.metadata.storage.transaction import OPERATIONS_MAX, TransactionBuilder
 
 MODEL_HISTORY_TAG: Final = "mlflow.log-model.history"
@@ -252,10 +251,8 @@ class RunLogger:
             fields = mapping.dataset_fields(await self._runs.read_experiment_id(txn, run.id), used.dataset)
             item = await txn.get(self._keys.external(fields["external_id"]))
             if item is None:
-                typedef = await self._backend.types.type_in(txn, "artifact", DATASET_REFERENCE_TYPE)
-                created = new_object(Artifact, typedef, await self._db.serial(), **fields)
-                await self._backend.writer.create(txn, typedef, created)
-                dataset = created.id
+                serial = await self._db.serial()
+                dataset = (await self._backend.writer.add_artifact(txn, DATASET_REFERENCE_TYPE, serial, **fields)).id
             else:
                 dataset = int(item.value)
                 if await txn.get(self._keys.edge("input", dataset, run.id)[0]) is not None:

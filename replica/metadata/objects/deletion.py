@@ -75,10 +75,6 @@ class ObjectDeleter:
 
     async def _remove_related(self, identity: int, revision: int) -> None:
         keys = self._keys
-
-        async def keys_under(prefix: bytes) -> list[bytes]:
-            return [item.key async for page in self._db.scan_prefix(prefix, revision, keys_only=True) for item in page]
-
         prefixes = [keys.tags_of(identity), keys.params_of(identity), keys.cursors_of(identity)]
         prefixes.append(keys.attempts_of(identity))
         if identity in self._long_histories:
@@ -87,13 +83,13 @@ class ObjectDeleter:
         tags, points, related = await asyncio.gather(
             self._tags.tags_at([identity], revision),
             self._points.deletions(identity, revision),
-            asyncio.gather(*map(keys_under, prefixes)),
+            asyncio.gather(*(self._db.read_prefix(prefix, revision, keys_only=True) for prefix in prefixes)),
         )
         deletes: list[Simple] = [
             Delete(keys.value_entry(f"tag:{name}", text, identity)) for name, text in tags[identity].items()
         ]
         deletes += points
-        deletes += [Delete(key) for group in related for key in group]
+        deletes += [Delete(item.key) for items in related for item in items]
         deletes += [Delete(self._keys.fence(identity)), Delete(self._keys.deletion(identity))]
         for at in range(0, len(deletes), OPERATIONS_MAX):
             await self._db.execute(Transaction((), tuple(deletes[at : at + OPERATIONS_MAX]), ()))

@@ -154,23 +154,24 @@ class ObjectWriter:
         async def build(txn: TransactionBuilder) -> None:
             await self._types.expect_kind(child, "context")
             await self._types.expect_kind(parent_id, "context")
-            # Read all ancestors of the parent; the commit requires that their parent edges are unchanged.
-            pending, seen = [parent_id], {parent_id}
-            while pending:
-                here = pending.pop()
-                if here == child:
-                    raise CyclicParent(f"context {child} would become its own ancestor through {parent_id}")
-                for item in await txn.get_prefix(self._keys.edges_of(here, EdgeCode.PARENT_CONTEXTS)):
-                    ancestor = trailing_id(item.key)
-                    if ancestor not in seen:
-                        seen.add(ancestor)
-                        pending.append(ancestor)
-                if len(seen) > ANCESTORS_MAX:
-                    raise InvalidValue(f"context {parent_id} has more than {ANCESTORS_MAX} ancestors")
+            ancestors = await self.read_ancestors(txn, parent_id, EdgeCode.PARENT_CONTEXTS, ANCESTORS_MAX)
+            if child in ancestors:
+                raise CyclicParent(f"context {child} would become its own ancestor through {parent_id}")
+            if len(ancestors) > ANCESTORS_MAX:
+                raise InvalidValue(f"context {parent_id} has more than {ANCESTORS_MAX} ancestors")
             await self.link(txn, "parent", child, parent_id)
             txn.touched |= {child: None, parent_id: None}
 
         await self._db.transact("add parent", build, reading=True)
+
+    async def read_ancestors(self, txn: TransactionBuilder, identity: int, code: bytes, most: int) -> set[int]:
+        """Return an object and its ancestors, or more than ``most`` of them. Their edges must not change meanwhile."""
+        pending, seen = [identity], {identity}
+        while pending and len(seen) <= most:
+            parents = {trailing_id(item.key) for item in await txn.get_prefix(self._keys.edges_of(pending.pop(), code))}
+            pending += parents - seen
+            seen |= parents
+        return seen
 
     async def create(
         self, txn: TransactionBuilder, typedef: TypeDef, created: AnyObject, *, imported: bool = False
@@ -186,6 +187,12 @@ class ObjectWriter:
             await self.files.require_available(txn, created.uri)
         self.write(txn, typedef, None, created)
         txn.created.add(created.id)
+
+    async def add_artifact(self, txn: TransactionBuilder, type_name: str, serial: int, **fields: Any) -> Artifact:
+        """Validate and write a new artifact."""
+        typedef = await self._types.type_in(txn, "artifact", type_name)
+        await self.create(txn, typedef, created := new_object(Artifact, typedef, serial, **fields))
+        return created
 
     async def replace(self, txn: TransactionBuilder, before: O, after: O) -> O:
         """Write the new state of an object that the transaction has read. Raises `AlreadyExists` for a taken name."""

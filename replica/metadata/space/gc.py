@@ -16,6 +16,7 @@ from replica.client.errors import StorageFull
 from replica.metadata.arguments import as_text, as_tuple
 from replica.metadata.assets.renaming import RETIRED
 from replica.metadata.backend import Backend
+from replica.metadata.batching import map_concurrently
 from replica.metadata.errors import InvalidValue
 from replica.metadata.model import (
     ARCHIVED,
@@ -165,15 +166,12 @@ class GarbageCollector:
 
     async def _superseded(self, keep: int, pattern: str | None, revision: int) -> list[int]:
         runs = [run.id async for run in self._objects(lambda typedef: typedef.kind == "execution", revision)]
-        ids: list[int] = []
-        for begin in range(0, len(runs), GROUPS_IN_FLIGHT):
-            reads = (
-                self._backend.reader.neighbours(run, EdgeCode.OUTPUTS, revision, Artifact)
-                for run in runs[begin : begin + GROUPS_IN_FLIGHT]
-            )
-            for outputs in await asyncio.gather(*reads):
-                ids += superseded(outputs, keep, pattern)
-        return ids
+
+        async def select(run: int) -> list[int]:
+            outputs = await self._backend.reader.neighbours(run, EdgeCode.OUTPUTS, revision, Artifact)
+            return superseded(outputs, keep, pattern)
+
+        return [identity for ids in await map_concurrently(select, runs, GROUPS_IN_FLIGHT) for identity in ids]
 
     async def _survey(self, policy: Policy, report: Deletion) -> tuple[Survey, set[bytes]]:
         """Return the survey, and the groups that may hold garbage."""

@@ -276,16 +276,17 @@ class Database:
             else:
                 left = items[-1].key + b"\x00"
 
-    async def scan_prefix(
-        self, prefix: bytes, revision: int, *, keys_only: bool = False
-    ) -> AsyncIterator[list[KeyValue]]:
+    def scan_prefix(self, prefix: bytes, revision: int, *, keys_only: bool = False) -> AsyncIterator[list[KeyValue]]:
         """Yield the pages of all keys with a prefix at one revision."""
-        async for page in self.scan(prefix, prefix_end(prefix), revision, keys_only=keys_only):
-            yield page
+        return self.scan(prefix, prefix_end(prefix), revision, keys_only=keys_only)
 
-    async def read_prefix(self, prefix: bytes, revision: int) -> list[KeyValue]:
+    async def read_range(self, first: bytes, last: bytes, revision: int, **options: Any) -> list[KeyValue]:
+        """Return all items of a `scan`."""
+        return [item async for page in self.scan(first, last, revision, **options) for item in page]
+
+    async def read_prefix(self, prefix: bytes, revision: int, *, keys_only: bool = False) -> list[KeyValue]:
         """Return all items with a prefix."""
-        return [item async for page in self.scan_prefix(prefix, revision) for item in page]
+        return await self.read_range(prefix, prefix_end(prefix), revision, keys_only=keys_only)
 
     async def read_ids(self, prefix: bytes, revision: int) -> list[int]:
         """Return the ids at the end of all keys with a prefix."""

@@ -99,8 +99,7 @@ async def count_keys(db: Database, bounds: tuple[bytes, bytes], revision: int) -
 
 async def written_keys(db: Database, bounds: tuple[bytes, bytes], since: int, revision: int) -> list[KeyValue]:
     """Return the keys of a range that were written after ``since``, without their values."""
-    pages = db.scan(*bounds, revision, keys_only=True, changed_since=since)
-    return [item async for page in pages for item in page]
+    return await db.read_range(*bounds, revision, keys_only=True, changed_since=since)
 
 
 async def written_objects(db: Database, ids: Collection[int], since: int, revision: int) -> set[int]:
@@ -123,5 +122,4 @@ async def _refresh(listing: Listing[T], cached: Mapping[int, T], since: int, rev
 
 
 async def _listed_ids(listing: Listing[T], since: int, revision: int) -> list[int]:
-    pages = listing.db.scan(*listing.bounds, revision, changed_since=since)
-    return [listing.id_of(item) async for page in pages for item in page]
+    return [listing.id_of(item) for item in await listing.db.read_range(*listing.bounds, revision, changed_since=since)]

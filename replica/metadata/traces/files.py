@@ -142,10 +142,6 @@ class TraceFiles:
         names = {name for stored in self.stored(self.upload_directory(record)) for name in stored.files()}
         return sorted(name for name in names if name and RESERVED_PREFIX not in name)
 
-    def read_uploads(self, record: TraceRecord) -> dict[str, bytes]:
-        """Return the files that clients have uploaded for a trace, by name."""
-        return {name: self.read(f"{self.upload_directory(record)}/{name}") for name in self.list_uploads(record)}
-
     def upload_path(self, record: TraceRecord, name: str) -> str:
         """Return the path of an upload. Raises `UnsafeName` if it could leave its directory on any platform."""
         if "\0" in name or not {"", ".", ".."}.isdisjoint(re.split(r"[/\\:]", name)):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final, TypeAlias
@@ -154,17 +154,6 @@ class TraceStore:
     async def is_pinned(self) -> bool:
         """Return True if a backup may still read files that this client has seen dropped."""
         return bool(await self._db.read_prefix(self._keys.pins, self._db.newest_revision))
-
-    async def read_all(self, revision: int, experiment: int | None = None) -> AsyncIterator[tuple[int, Trace]]:
-        """Yield whole traces, each with the native id of its experiment. Raises `ContentError`."""
-        async for page in self.table.pages(revision, experiment):
-            for group in split_by_size(page):
-                for record, trace in zip(group, await map_concurrently(self.read_whole, group), strict=True):
-                    yield record.experiment, trace
-
-    async def read_whole(self, record: TraceRecord) -> Trace:
-        """Return a trace with its spans and files. Raises `ContentError`."""
-        return Trace(record.info, await self.spans(record), await asyncio.to_thread(self.files.read_uploads, record))
 
     async def write_all(self, experiment: int, traces: Sequence[Trace]) -> int:
         """Store whole traces in place of any with their ids, and return how many differed. Raises `InvalidValue`."""

@@ -17,10 +17,10 @@ from replica.metadata.errors import InvalidValue
 from replica.metadata.lifecycle.records import Header
 from replica.metadata.model import FILE_TYPE, Artifact
 from replica.metadata.properties import validate_name
+from replica.metadata.storage.addresses import artifact_location
 from replica.metadata.storage.file_paths import UNASSIGNED, prefix_tag, upload_directory
 from replica.metadata.tracking.progress import progress_bar
 from replica.metadata.tracking.records import LoggedFile
-from replica.metadata.tracking.settings import artifact_location
 
 MANIFEST_BYTES_MAX: Final = 16 << 10
 """A larger manifest is stored with the files, which keeps lists of artifacts fast to read."""

@@ -60,9 +60,11 @@ class Run:
             raise WrongState(f"only the process that started run {self.ref} can declare its result or end it")
         return role
 
-    @property
-    def _recorder(self) -> Recorder:
+    def recorder(self) -> Recorder:
+        """Return this process's recorder. Raises `WrongState` if the run has not started or has ended."""
         return self._role.live_recorder()
+
+    _recorder = property(recorder)
 
     @property
     def _result(self) -> DeclaredResult:
@@ -282,10 +284,6 @@ class Run:
         """Release the spool without uploading it. Does nothing once the run's end has been uploaded."""
         if self.is_owner:
             self._owner.close(uploaded=False)
-
-    def recorder(self) -> Recorder:
-        """Return this process's recorder. Raises `WrongState` if the run has not started or has ended."""
-        return self._recorder
 
     def worker(self) -> Worker | None:
         """Return this process's worker, or None in the owner."""

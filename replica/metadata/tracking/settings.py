@@ -7,7 +7,6 @@ import os
 from pathlib import Path
 from typing import Final
 
-from replica.metadata.storage.addresses import artifact_location as artifact_location  # noqa: PLC0414
 from replica.platforms import home
 
 LOCAL_URL: Final = "local:"

@@ -5,7 +5,6 @@ from __future__ import annotations
 import functools
 import os
 import signal
-import sys
 import threading
 from types import FrameType, TracebackType
 from typing import Any, Final, Protocol

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from replica.client.errors import SynodError
 from replica.metadata.backend import Backend
 from replica.metadata.errors import InvalidValue
-from replica.metadata.lifecycle.attempts import AttemptStarter, record_resume
+from replica.metadata.lifecycle.attempts import AttemptStarter, bind_run, record_resume
 from replica.metadata.lifecycle.creation import create_run, prepare_run
 from replica.metadata.lifecycle.records import ATTEMPT_FORMAT, Attempt, Begin, Header
 from replica.metadata.lifecycle.resume import NO_FENCE, next_step, resume_run
@@ -178,7 +178,7 @@ class RunStarter:
             self._begin = Begin(type=run.type, contexts=[*contexts])
             await staging.roll_back(backend.db, run.id)
         self._execution = run
-        return replace(header, id=run.id, created_ms=run.create_time_ms, turn=fence, store=backend.files.identity.id)
+        return bind_run(backend, header, run, turn=fence)
 
 
 def _is_importing_parent_script() -> bool:

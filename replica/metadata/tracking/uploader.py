@@ -19,13 +19,13 @@ from replica.client.errors import InvalidArgument, SynodError
 from replica.client.transport.interface import is_starting
 from replica.metadata.backend import Backend
 from replica.metadata.errors import AlreadyExists, NotFound, RunLost, UnitTooLarge, WrongState
-from replica.metadata.lifecycle.attempts import AttemptStarter
+from replica.metadata.lifecycle.attempts import AttemptStarter, bind_run
 from replica.metadata.lifecycle.creation import built_in_types, create_run, prepare_run
 from replica.metadata.lifecycle.outputs import Publication
 from replica.metadata.lifecycle.records import ERROR_CHARACTERS_MAX, End, Header
 from replica.metadata.lifecycle.states import require_owned_run, run_keys, write_result
 from replica.metadata.metrics.appender import WriterCursor
-from replica.metadata.model import COMPLETE, FAILED, FILE_TYPE, MODEL_TYPE, AnyObject, Artifact, Execution
+from replica.metadata.model import COMPLETE, FAILED, FILE_TYPE, MODEL_TYPE, Artifact, Execution
 from replica.metadata.objects import staging
 from replica.metadata.objects.params import write_params
 from replica.metadata.space.checkpoints import superseded
@@ -35,13 +35,22 @@ from replica.metadata.space.reports import REASONS
 from replica.metadata.storage.codec import decode_object, encode
 from replica.metadata.storage.keys import EdgeCode
 from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.tracking import points
 from replica.metadata.tracking.backfill import Backfill, plan_backfill
 from replica.metadata.tracking.file_uploader import FileRegistrar, FileUploader, waiting_files
 from replica.metadata.tracking.files import UnusableSource, UploadFailed, store_files
 from replica.metadata.tracking.heartbeat import Heartbeat
 from replica.metadata.tracking.ranks import join_attempt
-from replica.metadata.tracking.records import Cursor, Input, LoggedFile, Params, Points, Record, Tags
+from replica.metadata.tracking.records import (
+    Cursor,
+    Input,
+    LoggedFile,
+    Params,
+    Points,
+    Record,
+    Tags,
+    to_series,
+    with_absolute_step,
+)
 from replica.metadata.tracking.settings import LOCAL_ANSWER_TIMEOUT_S, LOCAL_URL, logger
 from replica.metadata.tracking.spool import Batch, Log
 from replica.platforms import now
@@ -138,9 +147,9 @@ class Uploader:
                 heartbeat.attach()
             return starter.leased
         try:
-            self._identify(await create_run(self.backend, begin, lease))
+            self.header = bind_run(self.backend, self.header, await create_run(self.backend, begin, lease))
         except AlreadyExists as error:  # its external id is unique to it
-            self._identify(await self.backend.reader.get(error.id))
+            self.header = bind_run(self.backend, self.header, await self.backend.reader.get(error.id))
             return False
         if heartbeat is not None:
             heartbeat.attach()
@@ -149,11 +158,6 @@ class Uploader:
     def note_answer(self) -> None:
         """Record that the store has answered a request on behalf of this run."""
         self._answered_at = now()
-
-    def _identify(self, run: AnyObject) -> None:
-        self.header = msgspec.structs.replace(
-            self.header, id=run.id, created_ms=run.create_time_ms, store=self.backend.files.identity.id
-        )
 
     async def while_answered(self, work: Coroutine[Any, Any, R], timeout_s: float) -> R:
         """Await an upload, however slow the link. Raises `TimeoutError` if one of its steps takes ``timeout_s``."""
@@ -232,7 +236,7 @@ class Uploader:
 
     async def _upload_points(self, log: Log, batch: Batch) -> None:
         backend, run = self.backend, self.header.id
-        records = [points.with_absolute_step(each, self.header) for each in batch.records if isinstance(each, Points)]
+        records = [with_absolute_step(each, self.header) for each in batch.records if isinstance(each, Points)]
         cursor, revision = self._positions[log.writer]
         total = sum(len(each.values) for each in records)
         done = cursor.points if (cursor.segment, cursor.offset) == (batch.segment, batch.offset) else 0
@@ -242,7 +246,7 @@ class Uploader:
                 f"{log.path} is incomplete: it lacks records that the store has partly committed. "
                 "Upload a complete copy of it, or delete it with synod md sync --discard"
             )
-        for logged in backend.appender.split(points.to_series(records, done)):
+        for logged in backend.appender.split(to_series(records, done)):
             series = logged if self.backfill is None else await self.backfill.filter_points(logged)
             done += sum(len(some) for _, some in logged)
             after = Cursor(batch.segment, batch.offset, batch.end, done) if done < total else _cursor_after(batch)

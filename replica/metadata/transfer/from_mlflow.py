@@ -19,9 +19,9 @@ from typing import NamedTuple
 from urllib.parse import unquote
 
 from replica.metadata.mlflow import MlflowStore
+from replica.metadata.storage.addresses import artifact_location
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.traces.store import open_traces
-from replica.metadata.tracking.settings import artifact_location
 from replica.metadata.transfer.databases import open_database
 from replica.metadata.transfer.files import TransferFileError
 from replica.metadata.transfer.mlflow.artifacts import ArtifactCopier

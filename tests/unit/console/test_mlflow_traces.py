@@ -26,7 +26,18 @@ from replica.metadata.traces.records import TERMS_MAX, TraceTable
 from replica.metadata.traces.store import BATCHES_MAX, open_traces
 from tests.support.mlflow_routes import FILES, api_client
 from tests.support.rounds import Meter
-from tests.support.traces import V2, V3, TraceClient, export_request, feedback, location, span, summary, trace_id
+from tests.support.traces import (
+    V2,
+    V3,
+    TraceClient,
+    export_request,
+    feedback,
+    location,
+    read_traces,
+    span,
+    summary,
+    trace_id,
+)
 from tests.unit.console.test_mlflow_rounds import twin
 
 ONE, TWO = trace_id(1), trace_id(2)
@@ -356,7 +367,7 @@ async def test_checks_find_moved_and_damaged_files_and_missing_index_entries(sit
 
 async def test_a_backup_restores_whole_traces_into_another_root(site, tmp_path):
     async def read_all(md):
-        return [trace async for _, trace in (await open_traces(md.backend)).read_all(await md.revision())]
+        return [trace async for _, trace in read_traces(await open_traces(md.backend), await md.revision())]
 
     await log_with_image(site.other, ONE)
     (original,) = await read_all(site.md)

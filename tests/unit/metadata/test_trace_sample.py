@@ -10,6 +10,7 @@ from replica.metadata.traces.check import record_faults
 from replica.metadata.traces.model import Assessment, Span, SpanEvent, SpanLink, SpanStatus, Trace, TraceInfo
 from replica.metadata.traces.records import PendingLinks, decode_links
 from replica.metadata.traces.store import open_traces
+from tests.support.traces import read_traces
 
 SAMPLE = Path(__file__).parents[2] / "formats/metadata/traces-3.json"
 
@@ -70,7 +71,7 @@ async def test_the_sample_is_read_whole_and_matches_its_indexes(tmp_path):
         for key, value in sample["keys"].items():
             await store.put(key, value)
         traces, revision = await open_traces(md.backend, tmp_path), await md.revision()
-        assert [trace async for _, trace in traces.read_all(revision)] == [TRACE]
+        assert [trace async for _, trace in read_traces(traces, revision)] == [TRACE]
         assert [fault async for fault in record_faults(md.backend.db, revision)] == []
         (links,) = await store.range(traces.table.keys.links("tr-late")).all()
         assert decode_links(links) == PendingLinks(INFO.runs, 4000)

@@ -13,7 +13,7 @@ import msgspec
 from replica.metadata.backend import Backend
 from replica.metadata.errors import NotFound, WrongState
 from replica.metadata.identifiers import MODEL_PREFIX, mlflow_experiment_id
-from replica.metadata.lifecycle.experiments import read_experiments
+from replica.metadata.lifecycle.experiments import experiments_among, read_experiments
 from replica.metadata.mlflow.entities import Metric, Pair, json_number
 from replica.metadata.mlflow.errors import MlflowError, invalid, not_found
 from replica.metadata.mlflow.experiments import ExperimentStore, require_active
@@ -37,7 +37,6 @@ from replica.metadata.model import (
 from replica.metadata.objects.params import PARAMS_MAX, VALUE_BYTES_MAX, decode_param, read_params, write_params
 from replica.metadata.objects.spellings import parse_param, spelling_of
 from replica.metadata.objects.tags import split_tags
-from replica.metadata.objects.writer import new_object, updated_object
 from replica.metadata.properties import validate_name
 from replica.metadata.storage.keys import EdgeCode, trailing_id
 from replica.metadata.storage.transaction import TransactionBuilder
@@ -84,17 +83,15 @@ class LoggedModelStore:
                 model_type=model_type,
                 source_run_id=source_run_id,
             )
-            typedef = await self._backend.types.type_in(txn, "artifact", LOGGED_MODEL_TYPE)
-            created = new_object(
-                Artifact,
-                typedef,
+            created = await self._backend.writer.add_artifact(
+                txn,
+                LOGGED_MODEL_TYPE,
                 serial,
                 name=name or f"model-{model_id[2:10]}",
                 external_id=MODEL_PREFIX + model_id,
                 custom=mapping.details_property(details),
                 uri=self._locations.to_native(details.artifact_uri),
             )
-            await self._backend.writer.create(txn, typedef, created)
             await self._backend.writer.link(txn, "member", created.id, experiment.id)
             await self._backend.tags.write_first(txn, created.id, native_tags)
             await self._add_params(first_params, txn, created.id)
@@ -159,7 +156,9 @@ class LoggedModelStore:
             ),
         )
         contexts = {each: [trailing_id(item.key) for item in items] for each, items in zip(ids, edges, strict=True)}
-        experiments = await self._experiments.among([other for each in contexts.values() for other in each], revision)
+        experiments = await experiments_among(
+            self._backend, [other for each in contexts.values() for other in each], revision
+        )
         experiment_ids = {
             each: next((mlflow_experiment_id(experiments[other]) for other in others if other in experiments), "0")
             for each, others in contexts.items()
@@ -260,10 +259,7 @@ class LoggedModelStore:
             before = await self._read_for_update(txn, model_id)
             if before.state != LIVE:
                 raise WrongState(f"{before.label} is {before.state} and cannot be changed")
-            typedef = await self._backend.types.type_in(txn, "artifact", LOGGED_MODEL_TYPE)
-            after = updated_object(typedef, before, {"custom": custom(before)})
-            self._backend.writer.write(txn, typedef, before, after)
-            return after
+            return await self._backend.assets.rewrite(txn, before, custom=before.custom | custom(before))
 
         return await self._db.transact("update", build)
 

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 
 from replica.metadata.assets.models import ModelHead, is_registered
 from replica.metadata.backend import Backend
+from replica.metadata.batching import map_concurrently
 from replica.metadata.mlflow.errors import invalid
 from replica.metadata.mlflow.filters import TEXT, Grammar, parse_filter, parse_order_by
 from replica.metadata.mlflow.models.entities import ModelVersion, RegisteredModel
@@ -20,7 +21,6 @@ from replica.metadata.query.evaluator import compile_condition, select
 from replica.metadata.query.syntax import LISTS, NUMERIC, Condition, Field
 
 T = TypeVar("T")
-R = TypeVar("R")
 
 CONCURRENT_MODELS: Final = 16
 """Models that a search reads together."""
@@ -91,7 +91,8 @@ class RegistrySearch:
             if condition.field != _NAME:
                 heads = select(heads, [each.tags.get(condition.field.key) for each in heads], condition)
         page, following = paginate(heads, keys, max_results, token)
-        return await _read_all(self._reader.describe_model, page, revision), following
+        describe = partial(self._reader.describe_model, revision=revision)
+        return await map_concurrently(describe, page, CONCURRENT_MODELS), following
 
     async def versions(
         self, filter: str = "", max_results: int = VERSIONS_MAX, order_by: Sequence[str] = (), token: str | None = None
@@ -103,7 +104,8 @@ class RegistrySearch:
         keys = _sort_keys(clauses, VERSIONS, _VERSION_KEYS, {"name": False, "version_number": True})
         revision = await self._db.revision()
         assets = await self._assets(conditions, revision)
-        lists = await _read_all(self._backend.assets.versions_of, [asset.id for asset in assets], revision)
+        read = partial(self._backend.assets.versions_of, revision=revision)
+        lists = await map_concurrently(read, [asset.id for asset in assets], CONCURRENT_MODELS)
         rows = [
             _Row(asset.name, version) for asset, versions in zip(assets, lists, strict=True) for version in versions
         ]
@@ -135,13 +137,6 @@ class RegistrySearch:
             return [_VERSION_KEYS[field.key](row) for row in rows]
         details = [await self._reader.details(row.version, revision) for row in rows]
         return [each.run_id if field.key == "run_id" else each.source for each in details]
-
-
-async def _read_all(read: Callable[[T, int], Awaitable[R]], models: Sequence[T], revision: int) -> list[R]:
-    results: list[R] = []
-    for at in range(0, len(models), CONCURRENT_MODELS):
-        results += await asyncio.gather(*(read(model, revision) for model in models[at : at + CONCURRENT_MODELS]))
-    return results
 
 
 def _split_prompt_filter(conditions: list[Condition]) -> tuple[list[Condition], bool]:

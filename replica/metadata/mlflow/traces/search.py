@@ -6,8 +6,10 @@ import asyncio
 from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import Final
 
+from replica.metadata.backend import Backend
 from replica.metadata.batching import map_concurrently
 from replica.metadata.identifiers import mlflow_experiment_id
+from replica.metadata.lifecycle.experiments import experiments_among
 from replica.metadata.mlflow.errors import invalid
 from replica.metadata.mlflow.experiments import ExperimentStore
 from replica.metadata.mlflow.filters import ATTRIBUTE, parse_filter
@@ -51,14 +53,15 @@ def expected_spans(record: TraceRecord) -> int:
 class TraceSearch:
     """Reads traces. Methods raise `MlflowError`."""
 
-    def __init__(self, traces: TraceStore, experiments: ExperimentStore) -> None:
+    def __init__(self, backend: Backend, traces: TraceStore, experiments: ExperimentStore) -> None:
+        self._backend = backend
         self._traces, self._table, self._experiments = traces, traces.table, experiments
         self._native_ids: dict[str, int] = {}
 
     async def read(self, trace_ids: Sequence[str]) -> list[tuple[str, TraceRecord]]:
         """Return the traces that exist, each with MLflow's id of its experiment."""
         records, revision = await self._table.read(trace_ids)
-        found = await self._experiments.among([record.experiment for record in records], revision)
+        found = await experiments_among(self._backend, [record.experiment for record in records], revision)
         return [(mlflow_experiment_id(found[each.experiment]), each) for each in records if each.experiment in found]
 
     async def spans(self, record: TraceRecord) -> list[Span]:

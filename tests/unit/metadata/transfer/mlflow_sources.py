@@ -13,6 +13,7 @@ from replica.metadata.mlflow import MlflowStore
 from replica.metadata.traces.store import open_traces
 from replica.metadata.transfer import export, import_records
 from replica.metadata.transfer.from_mlflow import read_mlflow
+from tests.support.traces import read_traces as read_whole_traces
 
 WRITTEN = Path(__file__).parent / "written"
 FIRST, CHILD, THIRD = (
@@ -113,7 +114,7 @@ def directory(parent):
 
 async def read_traces(metadata):
     traces = await open_traces(metadata.backend)
-    return {trace.info.trace_id: trace async for _, trace in traces.read_all(await metadata.revision())}
+    return {trace.info.trace_id: trace async for _, trace in read_whole_traces(traces, await metadata.revision())}
 
 
 async def read_everything(store):
