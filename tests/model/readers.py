@@ -297,8 +297,13 @@ class ConsoleReader:
         return {"content": self._page(f"/files/{run.id}", path=name).content}
 
     def model(self, name):
-        stages, aliases = {}, {}
-        for row in self._page(f"/models/{name}").text.split('<th scope="row">')[1:]:
+        stages, aliases, rows = {}, {}, []
+        while True:
+            page = self._page(f"/models/{name}", skip=len(rows)).text
+            rows += page.split('<th scope="row">')[1:]
+            if 'rel="next"' not in page:
+                break
+        for row in rows:
             number = int(re.search(r">v(\d+)<", row)[1])
             stages[number] = re.search(r"<option selected>(\w+)", row)[1]
             aliases |= dict.fromkeys(re.findall(rf'name="alias" value="{name}@(\w+)"', row), number)
@@ -306,7 +311,7 @@ class ConsoleReader:
 
     def history(self, name, pointer):
         name, stage = pointer_arguments(name, pointer)
-        text = self._page("/promotions", name=name, stage=stage or "").text
+        text = self._page("/promotions", name=name, stage=stage or "", limit=1000).text
         ids = [
             int(found) if found else None
             for found in re.findall(r'<td><(?:a href="/artifacts/(\d+)|span class="type">none)', text)
