@@ -6,7 +6,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
+
+ANNOTATION: Final = "synod.annotation"
+SPLIT: Final = "synod.split"
+"""The artifact types whose rows a package joins to its data set."""
+
+MADE_BY: Final = "made_by"
+"""The property of an annotation that names the data tool whose result it holds, such as ``synod data check``."""
 
 
 class Artifact(Protocol):
@@ -47,3 +54,12 @@ class Metadata(Protocol):
     def execution(self) -> Callable[..., Any]: ...
     @property
     def get(self) -> Callable[..., Any]: ...
+    @property
+    def open(self) -> Callable[..., Any]: ...
+    @property
+    def resolve(self) -> Callable[..., Artifact]: ...
+
+
+def is_report(annotation: Artifact) -> bool:
+    """Return True for the result of a data tool, which describes a version and does not annotate its samples."""
+    return str(annotation.custom.get(MADE_BY, "")).startswith("synod data ")

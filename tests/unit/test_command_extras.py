@@ -22,6 +22,8 @@ COMMANDS = {
     "synod certs": ("certs", "security"),
     "synod console": ("console", "console"),
     "synod data check": ("detection", "error-detection"),
+    "synod data diff": ("data", "explore-data"),
+    "synod data profile": ("data", "explore-data"),
     "synod data evaluate": ("detection", "error-detection"),
     "synod data publish": ("data", "datasets"),
     "synod data read": ("data", "datasets"),

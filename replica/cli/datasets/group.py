@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import csv
 import hashlib
-import io
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NoReturn
@@ -15,16 +13,18 @@ import click
 
 from replica.cli.arguments import NumberRange, OutputPath
 from replica.cli.connection import connection_options
+from replica.cli.datasets.exploration import diff, profile
 from replica.cli.datasets.progress import progress_reporter
 from replica.cli.datasets.read_options import read_flags
+from replica.cli.datasets.stores import open_metadata, open_version, record_option, recording
 from replica.cli.datasets.versions import publish, read
 from replica.cli.exit_status import FAILED, USAGE
 from replica.cli.summaries import SummaryGroup
 from replica.output import json_text, printable
-from replica.spreadsheets import escape_formulas
 
 if TYPE_CHECKING:
-    from replica.datasets.detection.findings import Finding, Findings
+    from replica.datasets.content import Data
+    from replica.datasets.detection.findings import Findings
     from replica.datasets.detection.table import Table
 
 EXTRA: Final = "detection"
@@ -35,23 +35,38 @@ _file = click.Path(exists=True, dir_okay=False, path_type=Path)
 _output = OutputPath()
 
 
-def _file_or_url(context: click.Context, parameter: click.Parameter, value: str) -> str:
-    return value if "://" in value else str(_file.convert(value, parameter, context))
+def _is_version(table: str) -> bool:
+    return "@" in table and "://" not in table and not Path(table).exists()
+
+
+def _table_source(context: click.Context, parameter: click.Parameter, value: str | None) -> str | None:
+    """Accept a URL, NAME@VERSION, or a file that exists."""
+    return (
+        value
+        if value is None or "://" in value or _is_version(value)
+        else str(_file.convert(value, parameter, context))
+    )
 
 
 @click.group(cls=SummaryGroup)
 def data() -> None:
-    """Publish and read data set versions, and find errors in tables."""
+    """Publish, read, profile and compare data set versions, and find errors in tables."""
 
 
-data.add_command(publish)
-data.add_command(read)
+for _command in (publish, read, profile, diff):
+    data.add_command(_command)
+
+_constraints = click.option(
+    "--constraints", type=_file, multiple=True, help="Constraints on the table, one per line; repeatable."
+)
+_split = click.option("--split", metavar="NAME", help="The split of NAME@VERSION, such as train.")
 
 
 @data.command()
-@click.argument("table", callback=_file_or_url)
-@click.option("--labels", type=_file, help="Labelled rows or cells.")
-@click.option("--constraints", type=_file, help="Constraints on the table, one per line.")
+@click.argument("table", callback=_table_source)
+@click.option("--labels", type=_file, multiple=True, help="Labelled rows or cells; repeatable.")
+@_constraints
+@_split
 @click.option("--html", type=_output, help="Write a page with the worst cells marked in their rows.")
 @click.option("--findings", "findings_path", type=_output, help="Write all cells that are probably wrong, as CSV.")
 @click.option("--questions", "questions_path", type=_output, help="Write the cells to label next, as CSV to fill in.")
@@ -60,8 +75,9 @@ data.add_command(read)
 @click.option(
     "--dataset",
     metavar="NAME@VERSION",
-    help="Publish the findings in the metadata store, as an annotation of this version.",
+    help="Publish the findings as an annotation of this version, whose rows must be those of TABLE.",
 )
+@record_option
 @click.option(
     "--progress/--no-progress",
     default=None,
@@ -73,8 +89,10 @@ def check(
     *,
     table: str,
     options: Any,
-    labels: Path | None,
-    constraints: Path | None,
+    labels: tuple[Path, ...],
+    constraints: tuple[Path, ...],
+    split: str | None,
+    record: bool,
     html: Path | None,
     findings_path: Path | None,
     questions_path: Path | None,
@@ -85,51 +103,46 @@ def check(
     as_json: bool,
     **connection: Any,
 ) -> None:
-    """Find the wrong cells of TABLE: a file or URL of CSV, Excel, JSON, Parquet or Arrow, compressed or not.
+    """Find the wrong cells of TABLE: NAME@VERSION, or a file or URL of CSV, Excel, JSON, Parquet or Arrow.
 
     Labels train the detector; ten rows help, a hundred help more. Give either corrected rows, with their number (1 is
     the first below the header) in a first column "row", as --rows writes them; or the file that --questions writes,
-    with yes or no in its column "wrong".
+    with yes or no in its column "wrong". Both files also keep the labels of earlier rounds.
 
     A constraint is a line such as "ZipCode -> City": rows with the same zip code have the same city.
     """
-    inputs = {path.resolve() for path in (Path(table), labels, constraints) if path}
+    inputs = {path.resolve() for path in (Path(table), *labels, *constraints)}
     for path in (html, findings_path, questions_path, rows_path):
         if path and path.resolve() in inputs:
             raise click.UsageError(f"{path} is read, and would be overwritten: write to another file")
     with _errors(as_json=as_json), progress_reporter(progress, quiet=as_json) as report:
+        from replica.cli.datasets import label_files
         from replica.datasets.content.sources import file_name
         from replica.datasets.detection.detector import detect
         from replica.datasets.detection.lineage import annotation_properties
-        from replica.datasets.detection.readers import read_labels, read_table
+        from replica.datasets.detection.readers import read_table
         from replica.datasets.detection.report import render_report
-        from replica.textfiles import read_text
 
         report("reading the table", 0, 1)
-        read = read_table(table, options)
-        known = read_labels(labels, read) if labels else None
-        if known and options.empty_rows is None:
+        (source,) = _open_sources([table], split, options, connection, as_json=as_json, also=bool(dataset))
+        read = read_table(source, options)
+        known = label_files.read_rounds(labels, read)
+        if len(known) and options.empty_rows is None and isinstance(source, str):
             _check_row_numbers(read, int(known.rows.max()))
-        for column, (value, right) in (known.respelt(read) if known else {}).items():
-            click.echo(
-                f"Note: in column {printable(column)} the labels write values in another way ({printable(right)} for "
-                f"{printable(value)}), and these cells count as wrong. If a spreadsheet did that, save labels as text.",
-                err=True,
-            )
-        found = detect(read, known, read_text(constraints).splitlines() if constraints else None, progress=report)
+        found = detect(read, known, _read_lines(constraints), progress=report)
         report("writing results", 0, 1)
         if html:
-            html.write_text(render_report(found, file_name(table)), encoding="utf-8")
+            title = file_name(source) if isinstance(source, str) else source.name
+            html.write_text(render_report(found, title), encoding="utf-8")
         if findings_path:
-            _write(findings_path, ("row", "column", "value", "probability", "suggestion"), _rows(found.worst()))
+            label_files.write_findings(findings_path, found)
         if questions_path:
-            rows = [(*row[:3], "", "") for row in _rows(found.questions())]
-            _write(questions_path, ("row", "column", "value", "wrong", "right"), rows)
+            label_files.write_questions(questions_path, found, known)
         if rows_path:
-            chosen = [(str(row + 1), *(read.value(row, k) for k in range(len(read.names)))) for row in found.rows()]
-            _write(rows_path, ("row", *read.names), chosen)
-    if dataset:
-        _publish(found, dataset, findings_path, as_json=as_json, **connection)
+            label_files.write_rows(rows_path, found, known)
+    if record and (dataset or not isinstance(source, str)):
+        with _errors(as_json=as_json):
+            _publish(found, dataset or source, split, findings_path, connection, as_json=as_json)
     if as_json:
         output = annotation_properties(found, limit)
         output["cells"] = [
@@ -143,6 +156,16 @@ def check(
             for each in found.worst(limit)
         ]
         output["dependencies"] = [each.text(read.names) for each in found.dependencies]
+        output["violations"] = [
+            {
+                "constraint": each.constraint,
+                "count": len(each.rows),
+                "rows": [row + 1 for row in each.rows],
+                "complete": each.complete,
+            }
+            for each in found.violations
+        ]
+        del output["details"]
         click.echo(json_text(output))
         return
     wrong = int(found.wrong.sum())
@@ -161,15 +184,17 @@ def check(
             for each in shown
         ]
         click.echo("\n".join(aligned([("ROW", "COLUMN", "WRONG", "VALUE", "SUGGESTION"), *lines])))
+    for violation in found.violations:
+        click.echo(f"Constraint {printable(violation.constraint)} is violated by {violation.summary()}")
     for dependency in found.dependencies:
         click.echo(f"Dependency: {printable(dependency.text(read.names))} ({dependency.exceptions:.0%} exceptions)")
-    if labels is None:
+    if not labels:
         click.echo("Nothing was labelled: --questions FILE asks for what helps most, --labels FILE takes the answers.")
 
 
 @data.command()
-@click.argument("dirty", type=_file)
-@click.argument("clean", type=_file, required=False)
+@click.argument("dirty", callback=_table_source)
+@click.argument("clean", callback=_table_source, required=False)
 @click.option("--errors", default="", metavar="KIND,...", help=f"Inject errors: {', '.join(KINDS)}, or all.")
 @click.option(
     "--rate",
@@ -181,26 +206,31 @@ def check(
 @click.option("--rows", default="100,20,10", show_default=True, metavar="N,...", help="How many rows are labelled.")
 @click.option("--draws", type=click.IntRange(min=1), default=10, show_default=True, help="Draws of rows to label.")
 @click.option("--choose", is_flag=True, help="Label the rows that the detector asks for, instead of drawing them.")
-@click.option("--constraints", type=_file, help="Constraints on the table, one per line.")
-@click.option("--json", "as_json", is_flag=True, help="Print each draw as a line of JSON.")
+@_constraints
+@_split
+@record_option
+@connection_options
 @read_flags()
 def evaluate(
     *,
     options: Any,
-    dirty: Path,
-    clean: Path | None,
+    dirty: str,
+    clean: str | None,
     errors: str,
     rate: float,
     rows: str,
     draws: int,
     choose: bool,
-    constraints: Path | None,
+    constraints: tuple[Path, ...],
+    split: str | None,
+    record: bool,
     as_json: bool,
+    **connection: Any,
 ) -> None:
-    """Score error detection on DIRTY against CLEAN, the same table without errors.
+    """Score error detection on DIRTY against CLEAN, the same table without errors. Each is a file or NAME@VERSION.
 
     Rows are sampled, labelled from CLEAN, and excluded from the score. With --errors, one clean table is enough: errors
-    are injected into it.
+    are injected into it. With --json, each draw is printed as a line.
     """
     try:
         counts = [int(each) for each in rows.split(",")]
@@ -220,11 +250,12 @@ def evaluate(
         from replica.datasets.detection.error_injection import inject_errors
         from replica.datasets.detection.evaluation import Score, evaluate
         from replica.datasets.detection.readers import read_table
-        from replica.textfiles import read_text
+        from replica.datasets.reports import publish_report
 
-        right = read_table(clean or dirty, options)
-        wrong = read_table(dirty, options) if clean else inject_errors(right, kinds, rate, seed=0)
-        lines = read_text(constraints).splitlines() if constraints else None
+        sources = _open_sources([clean, dirty] if clean else [dirty], split, options, connection, as_json=as_json)
+        right = read_table(sources[0], options)
+        wrong = read_table(sources[1], options) if clean else inject_errors(right, kinds, rate, seed=0)
+        lines, means = _read_lines(constraints), []
         if not as_json:
             click.echo("rows  F1 mean  worst  precision  recall  seconds")
         for count in counts:
@@ -233,14 +264,40 @@ def evaluate(
                 scores.append(score)
                 if as_json:
                     click.echo(json_text(msgspec.to_builtins(score)))
+            f1, precision, recall, seconds = (
+                float(np.mean([getattr(each, name) for each in scores]))
+                for name in ("f1", "precision", "recall", "seconds")
+            )
+            means.append({"rows": count, "draws": len(scores), "f1": f1, "precision": precision, "recall": recall})
             if not as_json:
-                f1 = [each.f1 for each in scores]
-                precision, recall, seconds = (
-                    float(np.mean([getattr(each, name) for each in scores]))
-                    for name in ("precision", "recall", "seconds")
-                )
-                line = f"{count:>4}  {np.mean(f1):>7.3f}  {min(f1):>5.3f}  {precision:>9.3f}  {recall:>6.3f}"
-                click.echo(f"{line}  {seconds:>7.2f}")
+                line = f"{count:>4}  {f1:>7.3f}  {min(each.f1 for each in scores):>5.3f}  {precision:>9.3f}"
+                click.echo(f"{line}  {recall:>6.3f}  {seconds:>7.2f}")
+    if record and (versions := [each.artifact for each in sources if not isinstance(each, str)]):
+        properties = {"made_by": "synod data evaluate", "injected": kinds, "split": split or "", "scores": means}
+        with open_metadata(connection, as_json=as_json) as metadata:
+            recording(lambda: publish_report(metadata, versions, "evaluation", properties), as_json=as_json)
+
+
+def _open_sources(
+    tables: list[str], split: str | None, options: Any, connection: dict[str, Any], *, as_json: bool, also: bool = False
+) -> list[str | Data]:
+    """Open those tables that are versions. ``also`` says that another argument names a version."""
+    if not any(map(_is_version, tables)):
+        if split is not None and not also:
+            raise click.UsageError("--split selects from NAME@VERSION, not from a file")
+        return list(tables)
+    if all(map(_is_version, tables)) and options != type(options)():
+        raise click.UsageError(
+            "a version is read with the options that it was published with: leave out the format flags"
+        )
+    with open_metadata(connection, as_json=as_json) as metadata:
+        return [open_version(metadata, each, split) if _is_version(each) else each for each in tables]
+
+
+def _read_lines(paths: tuple[Path, ...]) -> list[str]:
+    from replica.textfiles import read_text
+
+    return [line for path in paths for line in read_text(path).splitlines()]
 
 
 def _check_row_numbers(table: Table, last_labelled: int) -> None:
@@ -284,38 +341,26 @@ def _fail_with(error: Exception, message: str, status: int, *, as_json: bool) ->
     sys.exit(status)
 
 
-def _publish(found: Findings, dataset: str, file: Path | None, *, as_json: bool, **connection: Any) -> None:
-    from replica.cli.connection import open_store
-    from replica.cli.exit_status import exit_on_error
-    from replica.cli.local_store import with_local_default
+def _publish(
+    found: Findings,
+    version: str | Data,
+    split: str | None,
+    file: Path | None,
+    connection: dict[str, Any],
+    *,
+    as_json: bool,
+) -> None:
     from replica.datasets.detection.lineage import annotate
 
-    with exit_on_error(as_json=as_json), open_store(**with_local_default(connection)) as store:
-        from replica.metadata import Metadata
-
-        metadata = Metadata(store)
-        whole: dict[str, str] = {}
-        if file:
-            content = file.read_bytes()
-            whole = {"uri": file.resolve().as_uri(), "digest": f"sha256:{hashlib.sha256(content).hexdigest()}"}
-        made = annotate(metadata, metadata.resolve(dataset), found, **whole)
-    click.echo(printable(f"published {made.name}"), err=as_json)
-
-
-def _rows(cells: Sequence[Finding]) -> list[tuple[str, ...]]:
-    return [(str(each.row + 1), each.column, each.value, f"{each.probability:.4f}", _suggested(each)) for each in cells]
-
-
-def _write(path: Path, header: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
-    """Write CSV that is safe for spreadsheets: with a byte-order mark, and with no cell that is a formula."""
-    with io.StringIO(newline="") as text:
-        writer = csv.writer(text)
-        writer.writerows(map(escape_formulas, row) for row in (header, *rows))
-        path.write_text(text.getvalue(), encoding="utf-8-sig", newline="")
-
-
-def _suggested(each: Finding) -> str:
-    return "" if each.suggestion is None else each.suggestion or "(empty)"
+    whole: dict[str, str] = {}
+    if file:
+        whole = {"uri": file.resolve().as_uri(), "digest": f"sha256:{hashlib.sha256(file.read_bytes()).hexdigest()}"}
+    with open_metadata(connection, as_json=as_json) as metadata:
+        if isinstance(version, str):
+            made = annotate(metadata, open_version(metadata, version, split), found, **whole)
+            click.echo(printable(f"published {made.name}"), err=as_json)
+        else:
+            recording(lambda: annotate(metadata, version, found, **whole), as_json=as_json)
 
 
 def _short(value: str | None) -> str:

@@ -11,10 +11,10 @@ from typing import Any, Final
 import click
 
 from replica.cli.arguments import OutputPath
-from replica.cli.connection import connection_options, open_store
+from replica.cli.connection import connection_options
 from replica.cli.datasets.read_options import printing_warnings, read_flags
-from replica.cli.exit_status import FAILED, exit_on_error
-from replica.cli.local_store import with_local_default
+from replica.cli.datasets.stores import open_metadata, open_version
+from replica.cli.exit_status import FAILED
 from replica.extras import extra
 from replica.output import json_text, printable
 
@@ -24,7 +24,7 @@ FORMATS: Final = ("csv", "jsonl", "parquet")
 
 
 @contextmanager
-def _errors(*, as_json: bool) -> Iterator[None]:
+def content_errors(*, as_json: bool) -> Iterator[None]:
     """Turn a `ContentError` into a line on standard error and exit status 1."""
     with extra("data", "numpy", "pyarrow"):
         from replica.datasets.content import ContentError
@@ -43,7 +43,13 @@ def _errors(*, as_json: bool) -> Iterator[None]:
 @click.option("--kind", type=click.Choice(KINDS), default="dataset", show_default=True)
 @click.option("--of", "parts", multiple=True, metavar="NAME@VERSION", help="A version it is based on; repeatable.")
 @click.option("--uri", default="", help="Copy the data here; by default they stay in place.")
+@click.option(
+    "--copy/--no-copy", default=None, help="Publish a copy in SYNOD_DATA_FOLDER, so that DATA may change afterwards."
+)
 @click.option("--key", multiple=True, metavar="COLUMN", help="A column of the rows' primary key.")
+@click.option(
+    "--unique/--no-unique", default=True, help="With --no-unique, an annotation may have several rows per key."
+)
 @click.option("--bump", type=click.Choice(["schema", "revision", "patch"]), default="revision", show_default=True)
 @connection_options
 @read_flags(publishing=True)
@@ -55,6 +61,8 @@ def publish(
     parts: tuple[str, ...],
     uri: str,
     key: tuple[str, ...],
+    copy: bool | None,
+    unique: bool,
     bump: Any,
     options: Any,
     as_json: bool,
@@ -65,21 +73,21 @@ def publish(
     The data are checksummed, so a reader gets exactly what was published, or an error. A table's format is detected,
     with a warning for each guess; the flags override that, and are stored with the version.
     """
-    with (
-        _errors(as_json=as_json),
-        exit_on_error(as_json=as_json),
-        open_store(**with_local_default(connection)) as store,
-    ):
-        from replica.metadata import Metadata
+    with content_errors(as_json=as_json), open_metadata(connection, as_json=as_json, create=True) as metadata:
+        from replica.datasets.content.publisher import in_place_note
 
-        metadata = Metadata(store)
         of = [metadata.resolve(each) for each in parts]
-        draft = metadata.draft(kind, name, of=of, uri=uri, data=data, key=key or None, options=options)
+        content = {"data": data, "key": key or None, "options": options}
+        draft = metadata.draft(kind, name, of=of, uri=uri, copy=bool(copy), unique=unique, **content)
         made = metadata.publish(draft, bump=bump)
+        note = in_place_note(data, made.uri)
     if as_json:
-        click.echo(json_text({"name": made.name, "id": made.id, "uri": made.uri, "digest": made.digest}))
-    else:
-        click.echo(printable(f"published {made.name}"))
+        facts = {"name": made.name, "id": made.id, "uri": made.uri, "digest": made.digest, "in_place": bool(note)}
+        click.echo(json_text(facts))
+        return
+    click.echo(printable(f"published {made.name}"))
+    if note and copy is None:
+        click.echo(printable(f"Note: {note}. --copy publishes a copy."), err=True)
 
 
 @click.command()
@@ -109,15 +117,12 @@ def read(
     """
     if output is not None and output.suffix.lower()[1:] not in FORMATS:
         raise click.BadParameter(f"a file that ends with .{', .'.join(FORMATS)}", param_hint="--output")
-    with _errors(as_json=as_json), exit_on_error(as_json=as_json):
-        with open_store(**with_local_default(connection)) as store:
-            from replica.metadata import Metadata
-
-            data = Metadata(store).open(version)
+    with content_errors(as_json=as_json):
+        with open_metadata(connection, as_json=as_json) as metadata:
+            data = open_version(metadata, version, split)
         names = [each.strip() for each in columns.split(",")] if columns else None
         if limit is None and output is None:
             limit = ROWS_SHOWN
-        data = data if split is None else data.split(split)
         table = _first(data, names, limit) if data.is_table or names or output else _listing(data, limit)
     if output is not None:
         _write(table, output)

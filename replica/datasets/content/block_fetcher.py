@@ -31,9 +31,17 @@ class BlockFetcher:
         self.blocks: tuple[Block, ...] = file.blocks
         self._ranges = True
         """False once the server has ignored a range request."""
+        self._preloaded: list[bytes] = []
+
+    def preload(self) -> BlockFetcher:
+        """Load all blocks into memory, and return this fetcher."""
+        self._preloaded = [self.load(number) for number in range(len(self.blocks))]
+        return self
 
     def load(self, number: int) -> bytes:
         """Return the content of a block. Raises `Changed` and `NoData`."""
+        if self._preloaded:
+            return self._preloaded[number]
         block = self.blocks[number]
         if self.source.path is not None:
             return self._verify(block, self.source.read(block.start, block.end, self.file.size))
@@ -76,7 +84,8 @@ class BlockFetcher:
 
 def _digest_mismatch(uri: str, label: str) -> Changed:
     return Changed(
-        f"{uri} was changed or truncated after {label} was published: restore it, or publish it as a new version"
+        f"{uri} was changed or truncated after {label} was published: restore it, or publish it as a new version. "
+        "A version that is published with copy=True (--copy) does not depend on the original"
     )
 
 

@@ -52,6 +52,15 @@ class ClassLabels:
         name = self._classes.get(file_name.rpartition("/")[0])
         return {"label": self._numbers.get(name or ""), "label_name": name} if self._classes else {}
 
+    def columns(self, file_names: Sequence[str]) -> dict[str, Any]:
+        """Return the columns of several files as Arrow arrays."""
+        import pyarrow as pa
+
+        rows = [self.of(name) for name in file_names] if self._classes else []
+        return {
+            name: pa.array([row[name] for row in rows], kind) for name, kind in LABEL_TYPES.items() if self._classes
+        }
+
 
 def is_prose(files: Sequence[TableFile]) -> bool:
     """Return False if text files begin like parts of one table: with one header, with tabs, or with numbers."""

@@ -20,10 +20,12 @@ from replica.datasets.content.errors import ContentError, MissingLibrary, NoData
 from replica.datasets.content.fileset import FileSet
 from replica.datasets.content.labelled_files import LabelledFiles
 from replica.datasets.content.listing import abbreviate
-from replica.datasets.content.manifest import LAYOUT, MANIFEST, UNLABELLED_LAYOUT, File, Manifest
+from replica.datasets.content.manifest import LAYOUT, MANIFEST, PATH, UNLABELLED_LAYOUT, File, Manifest
 from replica.datasets.content.options import ReadOptions
-from replica.datasets.content.samples import Files, Rows, Samples, Shard, Transform
+from replica.datasets.content.prefetcher import Prefetcher
+from replica.datasets.content.samples import Files, FileSamples, JoinedFiles, Rows, Samples, Shard, Transform
 from replica.datasets.content.splits import splits_by_name
+from replica.datasets.interfaces import ANNOTATION, SPLIT
 from replica.extras import extra
 
 if TYPE_CHECKING:
@@ -34,7 +36,7 @@ if TYPE_CHECKING:
 BATCH_ROWS: Final = 65_536
 ROWS_ALL: Final = 1 << 62
 
-JOINED_TYPES: Final = {"synod.annotation", "synod.split"}
+JOINED_TYPES: Final = {ANNOTATION, SPLIT}
 """Artifact types whose rows are joined to those of a package's data set."""
 
 
@@ -61,9 +63,12 @@ class Data:
         }
         """The versions that a package pins, keyed by ``name@version``."""
         self._split: str | None = None
+        """The selected split of the directory."""
+        self._package_split: str | None = None
+        """The selected split among those that a package's parts define."""
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return _rebuild, (self.artifact, self.parts, self.cache, self._options, self._split)
+        return _rebuild, (self.artifact, self.parts, self.cache, self._options, self._split, self._package_split)
 
     def __repr__(self) -> str:
         names = ", ".join(self.parts) or self.artifact.uri
@@ -100,8 +105,11 @@ class Data:
     @property
     def files(self) -> tuple[File, ...]:
         """The files, with their sizes and digests."""
+        if self._is_package_of_files and self._file_joins:
+            samples = self.by_file()
+            return tuple(dict.fromkeys(map(samples.file, range(len(samples)))))
         if self._split is None:
-            return self.manifest.files
+            return (self._base if self._is_package_of_files else self).manifest.files
         return self._base._split_files[self._split]
 
     def open(self, name: str | None = None) -> BinaryIO:
@@ -120,17 +128,48 @@ class Data:
 
     @property
     def splits(self) -> dict[str, Data]:
-        """The splits of a directory by name, such as ``train`` and ``test``; empty if it has none."""
-        return {name: self.split(name) for name in self._base._split_files}
+        """The splits by name, such as ``train`` and ``test``: a package's own, or else those of the directory."""
+        return {name: self.split(name) for name in self._package_splits or self._base._split_files}
 
     def split(self, name: str) -> Data:
-        """Return the data of one split. Raises `NoData`."""
-        if name not in (known := self._base._split_files):
-            raise NoData(f"{self.name} has no split {name!r}; it has {', '.join(known) or 'none'}")
+        """Return the data of one split. Raises `NoData`, and `WrongKey` if a package's part cannot be applied."""
+        own, directories = self._package_splits, self._base._split_files
+        if name not in own and name not in directories:
+            known = ", ".join({**own, **directories})
+            raise NoData(f"{self.name} has no split {name!r}; it has {known or 'none'}")
         view = Data(self.artifact, cache=self.cache, storage_options=self._options)
-        view.parts, view._split = self.parts, name
-        vars(view)["_base"] = self._base  # shares the manifest, which may list a million files
+        view.parts, view._split, view._package_split = self.parts, self._split, self._package_split
+        if name not in own:
+            view._split = name
+        elif name in directories and self.is_table and self._split is None:
+            view._split = name
+            message = f"split({name!r}) is that of the directory; call it again to select that of {own[name]} within it"
+            warn_about(self.name, message)
+        else:
+            view._package_split = name
+        # Shares the manifest, which may list a million files, and the tables of a package.
+        shared = ("_base", "_row_joins", "_file_joins")
+        vars(view).update({name: value for name, value in vars(self).items() if name in shared})
         return view
+
+    def _sections(self) -> list[Data]:
+        """Return the splits if they cannot be read as one, and otherwise just this data."""
+        table = self._base._table_manifest.table
+        joins = (self._row_joins if self.is_table else self._file_joins) if self._joined_parts else []
+        if self._package_split is None and sum(each.is_split and not each.names for each in joins) > 1:
+            return [self.split(n) for n, label in self._package_splits.items() if label.partition("@")[0] == n]
+        if table is not None and len(table.splits) > 1 and not self.split_name:
+            return [_rebuild(self.artifact, self.parts, self.cache, self._options, name) for name in table.splits]
+        return [self]
+
+    @property
+    def _package_splits(self) -> dict[str, str]:
+        if not any(part.artifact.type == SPLIT and part.artifact.uri for part in self.parts.values()):
+            return {}
+        joins = self._row_joins if self.is_table else self._file_joins
+        from replica.datasets.content.packages import named_splits
+
+        return named_splits(joins)
 
     @functools.cached_property
     def _split_files(self) -> dict[str, tuple[File, ...]]:
@@ -152,7 +191,7 @@ class Data:
         table = self._base._table_manifest.table
         if table is not None and self._split is not None:
             return table.splits[self._split]
-        if table is not None and len(table.splits) > 1:
+        if table is not None and len(table.splits) > 1 and self._package_split is None:
             raise ContentError(
                 f"{self.name} has the splits {', '.join(table.splits)}, which are not merged: choose one with "
                 f"split({next(iter(table.splits))!r}), or --split"
@@ -214,7 +253,8 @@ class Data:
         with extra("data"):
             from replica.datasets.content.table import Table
 
-        return Table(self._table_manifest, self._fileset.open)
+        prefetcher = Prefetcher(self._fileset)
+        return Table(self._table_manifest, prefetcher.open, prefetcher.expect)
 
     @functools.cached_property
     def _base(self) -> Data:
@@ -226,18 +266,63 @@ class Data:
             raise ContentError(f"{self.name} has no single table: read one of its parts, {', '.join(self.parts)}")
         return found[0]._base
 
+    @property
+    def _is_package_of_files(self) -> bool:
+        return len(self.parts) - len(self._joined_parts) == 1 and not self.is_table
+
+    @functools.cached_property
+    def _row_joins(self) -> list[JoinedTable]:
+        """The package's annotations and splits, keyed for its rows."""
+        table = self._base._table
+        from replica.datasets.content.packages import join_to_rows
+
+        return join_to_rows(self.parts, table, self._base.manifest.key)
+
+    @functools.cached_property
+    def _file_joins(self) -> list[JoinedTable]:
+        """The package's annotations and splits, keyed for its files."""
+        if not any(part.artifact.uri or part.artifact.type == SPLIT for part in self._joined_parts):
+            return []
+        samples = self._base.by_file().describe()
+        from replica.datasets.content.packages import join_to_files
+
+        return join_to_files(self.parts, samples)
+
+    @property
+    def _joined_parts(self) -> list[Data]:
+        return [part for part in self.parts.values() if part.artifact.type in JOINED_TYPES]
+
     @functools.cached_property
     def _joined_tables(self) -> list[JoinedTable]:
-        """The package's annotations and splits that have a key."""
-        taken, found = list(self._base._table.schema.names), []
-        from replica.datasets.content.joins import JoinedTable
+        return self._selecting(self._row_joins)
 
-        for name, part in self.parts.items():
-            if part.artifact.type in JOINED_TYPES and MANIFEST in part.artifact.custom and part.manifest.key:
-                joined = JoinedTable(part._all_rows(), part.manifest.key, name, taken)
-                taken += joined.names
-                found.append(joined)
-        return found
+    def _selecting(self, joins: list[JoinedTable]) -> list[JoinedTable]:
+        if self._package_split is None:
+            return joins
+        from replica.datasets.content.packages import select_split
+
+        return select_split(joins, self._package_split)
+
+    def _verbatim(self) -> Data:
+        """Return a view in which the cells of delimited text are not converted, as error detection reads a file."""
+        base, manifest = self._base, self._base._table_manifest
+        if manifest.format != "csv" or self._joined_tables:
+            return self
+        form = manifest.form | {"columns": [(name, "string") for name, _ in manifest.form["columns"]], "text": True}
+        view = Data(base.artifact, cache=self.cache, storage_options=self._options)
+        view._split = self._split
+        vars(view)["_table_manifest"] = replace(manifest, form=form, options=replace(manifest.options, types={}))
+        return view
+
+    @property
+    def key(self) -> tuple[str, ...]:
+        """The columns that identify a row; empty if none were declared."""
+        return self._base.manifest.key if self._base.manifest.unique else ()
+
+    @property
+    def split_name(self) -> str:
+        """The name that was passed to `split`; empty for the whole version."""
+        return "/".join(filter(None, (self._split, self._package_split)))
 
     def _all_rows(self) -> Any:
         """Return the rows of all splits."""
@@ -282,7 +367,9 @@ class Data:
         pushed_down = [each for each in conditions if each.columns.issubset(own)]
         after_join = [each for each in conditions if not each.columns.issubset(own)]
         needed = set(wanted).union(*(each.columns for each in after_join), *(each.key for each in self._joined_tables))
-        for read in table.batches([name for name in own if name in needed], pushed_down, self._members):
+        for read in table.batches(
+            [name for name in dict.fromkeys([*own, PATH]) if name in needed], pushed_down, self._members
+        ):
             batch = read
             for each in self._joined_tables:
                 batch = each.join(batch)
@@ -331,11 +418,20 @@ class Data:
             filters = list(filters)
         return Rows(functools.partial(self._materialize, self._select_schema(columns).names, filters), transform)
 
-    def by_file(self, *, transform: Transform | None = None) -> Samples:
+    def by_file(self, *, transform: Transform | None = None) -> FileSamples:
         """Return the files, except READMEs and markers, as a sequence of dicts with ``name`` and ``content``.
 
         Class directories add ``label`` and ``label_name``. With metadata files, each row is a sample with its columns.
+        A package applies its splits and adds the columns of its annotations, or raises `WrongKey`.
         """
+        if not self._file_joins:
+            return self._unjoined_files(transform)
+        from replica.datasets.content.packages import apply
+
+        files = self._unjoined_files(None)
+        return JoinedFiles(files, *apply(self._selecting(self._file_joins), files.describe()), transform)
+
+    def _unjoined_files(self, transform: Transform | None) -> FileSamples:
         base = self._base
         manifest = base.manifest
         if manifest.find_labels:
@@ -343,7 +439,7 @@ class Data:
                 manifest = base._table_manifest
         if manifest.samples is not None:
             return LabelledFiles(base._fileset, manifest.samples, self._split, transform)
-        files = base.files if self._split is None else self.files
+        files = base.files if self._split is None else base._split_files[self._split]
         if base._fileset.is_directory:
             files = tuple(file for file in files if not is_auxiliary(file.name))
         return Files(base._fileset, files, transform, manifest.table.classes if manifest.table else None)
@@ -375,6 +471,10 @@ class Data:
             return iter(self._samples)
         return (row for batch in self.batches(rows=1024) for row in batch.to_pylist())
 
+    def __getitems__(self, indices: Sequence[SupportsIndex]) -> list[Any]:
+        """A batch of samples, as PyTorch's DataLoader requests it."""
+        return self._samples.__getitems__(indices)
+
     @functools.cached_property
     def _samples(self) -> Samples:
         return self.by_row() if self.is_table else self.by_file()
@@ -402,7 +502,8 @@ class Data:
                     writer.write_batch(batch)
 
         expressions = [pickle.dumps(each.expression) for each in parse_filters(filters, self.schema)]
-        return self.cache.derived(repr((self._identity, self._split, columns, expressions)), write)
+        joins = self._package_split, [(each.label, each.key) for each in self._joined_tables]
+        return self.cache.derived(repr((self._identity, self._split, columns, expressions, joins)), write)
 
     @property
     def _identity(self) -> tuple[Any, ...]:
@@ -411,10 +512,16 @@ class Data:
         return self.artifact.digest, self.artifact.custom.get(MANIFEST) or self.artifact.uri, parts
 
 
-def _rebuild(
-    artifact: Artifact, parts: dict[str, Data], cache: Cache, options: dict[str, Any], split: str | None = None
+def _rebuild(  # noqa: PLR0917 - pickles pass them by position
+    artifact: Artifact,
+    parts: dict[str, Data],
+    cache: Cache,
+    options: dict[str, Any],
+    split: str | None = None,
+    package_split: str | None = None,
 ) -> Data:
     """Unpickle a `Data`."""
     data = Data(artifact, cache=cache, storage_options=options)
     data.parts.update(parts)
-    return data if split is None else data.split(split)
+    data._split, data._package_split = split, package_split
+    return data

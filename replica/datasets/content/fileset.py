@@ -44,6 +44,11 @@ class FileSet:
         self._options = storage_options
         self._root = Source(uri, storage_options)
 
+    @property
+    def is_local(self) -> bool:
+        """True if the files are on this machine."""
+        return self._root.path is not None
+
     @functools.cached_property
     def manifest(self) -> Manifest:
         """The whole manifest. An artifact that has only a digest is read once to make one.

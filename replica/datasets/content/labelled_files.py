@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_right
+from collections.abc import Iterable, Iterator
 from functools import partial
 from itertools import accumulate
 from pathlib import Path
@@ -14,17 +15,19 @@ from msgspec.structs import replace
 from replica.datasets.content.class_directories import ClassLabels
 from replica.datasets.content.file_references import resolve_references
 from replica.datasets.content.fileset import FileSet
-from replica.datasets.content.manifest import Manifest, SampleLayout
-from replica.datasets.content.samples import Rows, Samples, Transform
+from replica.datasets.content.manifest import File, Manifest, SampleLayout
+from replica.datasets.content.prefetcher import Prefetcher
+from replica.datasets.content.samples import FileSamples, Rows, Transform
 from replica.extras import extra
 
 
-class LabelledFiles(Samples):
+class LabelledFiles(FileSamples):
     """Files as dicts with their ``name``, their ``content``, and their class or the columns of their metadata."""
 
     def __init__(self, fileset: FileSet, layout: SampleLayout, split: str | None, transform: Transform | None) -> None:
         self._fileset, self._layout, self._transform = fileset, layout, transform
         self._positions = range(len(layout.members)) if split is None else layout.splits[split]
+        self._prefetcher = Prefetcher(fileset)
         self._labels = ClassLabels(layout.classes)
         files = fileset.manifest.files
         self._files = {file.name: file for file in files}
@@ -35,6 +38,29 @@ class LabelledFiles(Samples):
 
     def __len__(self) -> int:
         return len(self._positions)
+
+    def file(self, index: int) -> File:
+        """Return the first file of a sample."""
+        return self._fileset.manifest.files[self._layout.members[self._positions[index]]]
+
+    def _columns(self) -> dict[str, Any]:
+        if not self._layout.rows:
+            return self._labels.columns([self.file(index).name for index in range(len(self))])
+        import pyarrow as pa
+
+        rows = pa.array([row if (row := self._layout.rows[each]) >= 0 else None for each in self._positions], "int64")
+        table = self._rows._to_arrow().take(rows)
+        return {name: table.column(name) for name in table.column_names if name != "file_name"}
+
+    def _expect(self, indices: Iterable[int]) -> None:
+        self._prefetcher.expect(file for index in indices for file in self._files_of(index))
+
+    def _files_of(self, index: int) -> Iterator[File]:
+        if not self._layout.rows or (row := self._layout.rows[self._positions[index]]) < 0:
+            return iter([self.file(index)])
+        names: list[str] = []
+        resolve_references(self._rows[row], self._directories[bisect_right(self._ends, row)], names.append)
+        return (self._files[name] for name in names)
 
     def _sample(self, index: int) -> Any:
         position = self._positions[index]
@@ -49,12 +75,12 @@ class LabelledFiles(Samples):
                 sample[key] = value
             sample |= columns
         else:
-            name = self._fileset.manifest.files[self._layout.members[position]].name
+            name = self.file(index).name
             sample = self._load(name) | self._labels.of(name)
         return sample if self._transform is None else self._transform(sample)
 
     def _load(self, name: str) -> dict[str, Any]:
-        with self._fileset.open(self._files[name]) as reader:
+        with self._prefetcher.open(self._files[name]) as reader:
             return {"name": name, "content": reader.read()}
 
 

@@ -33,6 +33,9 @@ UNLABELLED_LAYOUT: Final = 2
 MANIFEST_BYTES_MAX: Final = 160 << 10
 """A metadata object is limited to 256 KiB; the rest is left for user properties."""
 
+PATH: Final = "relative path"
+"""The pseudo-column that names a sample's file."""
+
 DIGEST_BYTES: Final = 32
 LENGTH_BYTES: Final = 4
 
@@ -139,6 +142,8 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     samples: SampleLayout | None = None
     find_labels: bool = False
     """In an upload, which is described when it is read: whether to look for labels. Earlier releases did not."""
+    unique: bool = True
+    """False for an annotation with several rows per key. Releases up to 0.4 refuse to join its duplicates."""
 
     def fits(self, bytes_max: int = MANIFEST_BYTES_MAX) -> bool:
         """Return True if the manifest is small enough to be stored inline."""

@@ -54,6 +54,7 @@ def write(
     *,
     uri: str = "",
     key: Iterable[str] = (),
+    unique: bool = True,
     cache: Cache | None = None,
     options: ReadOptions | Mapping[str, Any] | None = None,
     storage_options: Mapping[str, Any] | None = None,
@@ -64,7 +65,8 @@ def write(
         data: a pandas or Polars frame, an Arrow table, a mapping of columns, or a path or URI.
         name: the data set's name, used in generated file names.
         uri: where to write: a file, or a directory with a trailing slash. Files on a web server must already exist.
-        key: the columns that uniquely identify a row.
+        key: the columns that identify a row.
+        unique: False if several rows may have the same key.
         cache: receives the blocks of remote files.
         options: how the files are read as a table.
         storage_options: passed to fsspec; not stored.
@@ -75,7 +77,7 @@ def write(
         WrongKey: a key column is missing, or the key is not unique.
         ContentError: also `NotATable`, `TooManyParts`, `AccessDenied`, `Unavailable` and `WriteFailed`.
     """
-    publisher = Publisher(name, tuple(key), read_options(options), cache or Cache(), storage_options)
+    publisher = Publisher(name, tuple(key), read_options(options), cache or Cache(), storage_options, unique=unique)
     if isinstance(data, str | os.PathLike):
         uri, digest, manifest = publisher.publish_path(os.fspath(data), uri)
     else:
@@ -89,8 +91,16 @@ class Publisher:
     """The steps of one call of `write`."""
 
     def __init__(
-        self, name: str, key: tuple[str, ...], options: ReadOptions, cache: Cache, storage: Mapping[str, Any] | None
+        self,
+        name: str,
+        key: tuple[str, ...],
+        options: ReadOptions,
+        cache: Cache,
+        storage: Mapping[str, Any] | None,
+        *,
+        unique: bool,
     ) -> None:
+        self._unique = unique
         self._name, self._key, self._options, self._cache, self._storage = name, key, options, cache, storage
 
     def publish_frame(self, data: Any, uri: str) -> tuple[str, str, Manifest]:
@@ -122,7 +132,7 @@ class Publisher:
         origin = Source(source_uri, self._storage)
         in_place = not uri or absolute_uri(uri, directory=directory) == source_uri
         if origin.path is None and not in_place:
-            raise ContentError(f"{path} is remote and cannot be copied: omit uri, or download it first")
+            raise ContentError(f"{path} is remote and cannot be copied: publish it in place, or download it first")
         # The name as given says the format: a link, as in Hugging Face's cache, may point to a file without a suffix.
         manifest = self._describe(origin, None if directory else file_name(path) or "data")
         digest = combined_digest(manifest.files) if directory else manifest.files[0].digest
@@ -174,8 +184,9 @@ class Publisher:
         except NotATable as error:
             raise NotATable(f"{error}. Nothing was published; the format 'files' publishes the raw bytes") from None
         if self._key:
-            _check_key(manifest, open_file, self._key, origin.uri)
-        return replace(manifest, key=self._key, warnings=(*(listing.warnings if listing else ()), *manifest.warnings))
+            _check_key(manifest, open_file, self._key, origin.uri, unique=self._unique)
+        warnings = (*(listing.warnings if listing else ()), *manifest.warnings)
+        return replace(manifest, key=self._key, unique=self._unique, warnings=warnings)
 
     def store_manifest(self, manifest: Manifest, uri: str) -> Manifest:
         """Store a large manifest beside the data, or in the default location if that cannot be written."""
@@ -192,8 +203,8 @@ class Publisher:
         return stub
 
 
-def _check_key(manifest: Manifest, open_file: Any, key: tuple[str, ...], label: str) -> None:
-    """Raise `WrongKey` unless every row has a unique key."""
+def _check_key(manifest: Manifest, open_file: Any, key: tuple[str, ...], label: str, *, unique: bool) -> None:
+    """Raise `WrongKey` unless every row has a key, and a unique one if that is required."""
     import pyarrow as pa
 
     from replica.datasets.content.joins import KeyIndex
@@ -205,12 +216,21 @@ def _check_key(manifest: Manifest, open_file: Any, key: tuple[str, ...], label: 
     if missing := [name for name in key if name not in table.schema.names]:
         raise WrongKey(f"{label} has no column {missing[0]!r} to be a key; it has {', '.join(table.schema.names)}")
     if batches := list(table.batches(list(key))):
-        KeyIndex(pa.Table.from_batches(batches), key, label)
+        KeyIndex(pa.Table.from_batches(batches), key, label, unique=unique)
 
 
 def _is_directory(uri: str) -> bool:
     local = local_path(uri)
     return names_directory(uri) or (local is not None and local.is_dir())
+
+
+def in_place_note(data: Any, uri: str) -> str:
+    """Return what to tell a user whose local files became the version at ``uri`` without a copy; else nothing."""
+    if not isinstance(data, str | os.PathLike) or local_path(path := os.fspath(data)) is None:
+        return ""
+    if absolute_uri(path, directory=names_directory(uri)) != uri:
+        return ""
+    return f"{path} is published in place: editing, moving or deleting it makes the version unreadable"
 
 
 def key_of(parts: Iterable[Artifact], given: str | Iterable[str] | None) -> tuple[str, ...]:

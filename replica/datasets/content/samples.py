@@ -13,21 +13,26 @@ import os
 import sys
 from abc import ABC, abstractmethod
 from bisect import bisect_right
-from collections.abc import Callable, Iterator, Sequence
-from itertools import accumulate
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import accumulate, chain
 from multiprocessing.context import get_spawning_popen
 from pathlib import Path
 from typing import Any, Literal, SupportsIndex
 
 from replica.datasets.content.class_directories import ClassLabels
 from replica.datasets.content.fileset import FileSet
-from replica.datasets.content.manifest import File
+from replica.datasets.content.manifest import PATH, File
+from replica.datasets.content.prefetcher import Prefetcher
+from replica.extras import extra
 
 Transform = Callable[[dict[str, Any]], Any]
 
 
 class Samples(ABC):
     """A sequence of samples that can be pickled and used in forked children."""
+
+    _last_start = -1
+    """The first index of the last access."""
 
     @abstractmethod
     def __len__(self) -> int: ...
@@ -36,16 +41,45 @@ class Samples(ABC):
     def _sample(self, index: int) -> Any:
         """Return the sample at a valid, non-negative index."""
 
+    def _expect(self, indices: Iterable[int]) -> None:  # noqa: B027 - only remote files are prefetched
+        """Announce the samples that will be read next, in order."""
+
     def __getitem__(self, index: SupportsIndex | slice) -> Any:
-        count = len(self)
         if isinstance(index, slice):
-            return [self._sample(each) for each in range(count)[index]]
-        if not -count <= (position := operator.index(index)) < count:
-            raise IndexError(f"there is no sample {position}; there are {count}")
-        return self._sample(position % count)
+            return list(self._stream(range(len(self))[index]))
+        return self.__getitems__([index])[0]
+
+    def __getitems__(self, indices: Sequence[SupportsIndex]) -> list[Any]:
+        """Return a batch of samples, as PyTorch's DataLoader requests it. Its remote files are fetched concurrently."""
+        count, positions = len(self), [operator.index(each) for each in indices]
+        if outside := [each for each in positions if not -count <= each < count]:
+            raise IndexError(f"there is no sample {outside[0]}; there are {count}")
+        positions = [each % count for each in positions]
+        if positions:
+            self._predict(positions, count)
+        return [self._sample(each) for each in positions]
+
+    def _predict(self, batch: list[int], count: int) -> None:
+        """Expect a batch and, if the reader is going through the samples in order, its later batches."""
+        start, size = batch[0], len(batch)
+        step = size * _worker()[1]  # a DataLoader deals its batches to the workers in turn
+        in_order = start - self._last_start == step and batch[-1] - start == size - 1
+        self._last_start = start
+        if in_order:
+            batches = (range(first, min(first + size, count)) for first in range(start + step, count, step))
+            self._expect(chain(batch, chain.from_iterable(batches)))
+        elif size > 1:
+            self._expect(batch)
 
     def __iter__(self) -> Iterator[Any]:
-        return map(self._sample, range(len(self)))
+        return self._stream(range(len(self)))
+
+    def _stream(self, indices: range) -> Iterator[Any]:
+        self._expect(indices)
+        try:
+            yield from map(self._sample, indices)
+        finally:
+            self._expect(())
 
     def shard(
         self,
@@ -83,8 +117,14 @@ class Rows(Samples):
 
         if not self._path.exists():  # evicted, or this is another machine
             self._path = self._materialize()
-        self._batches = list(pa.ipc.open_stream(pa.memory_map(str(self._path))))
+        reader = pa.ipc.open_stream(pa.memory_map(str(self._path)))
+        self._schema, self._batches = reader.schema, list(reader)
         self._starts = [0, *accumulate(map(len, self._batches))]
+
+    def _to_arrow(self) -> Any:
+        import pyarrow as pa
+
+        return pa.Table.from_batches(self._batches, self._schema)
 
     def __getstate__(self) -> tuple[Any, ...]:
         return self._materialize, self._transform, self._path
@@ -102,7 +142,27 @@ class Rows(Samples):
         return row if self._transform is None else self._transform(row)
 
 
-class Files(Samples):
+class FileSamples(Samples):
+    """Samples that each have a file."""
+
+    @abstractmethod
+    def file(self, index: int) -> File:
+        """Return the file of a sample, or the first of its files."""
+
+    @abstractmethod
+    def _columns(self) -> dict[str, Any]:
+        """Return the samples' labels and metadata as Arrow arrays."""
+
+    def describe(self) -> Any:
+        """Return an Arrow table of each sample's ``relative path``, labels and metadata, without reading its file."""
+        with extra("data"):
+            import pyarrow as pa
+
+        paths = pa.array([self.file(index).name for index in range(len(self))], pa.string())
+        return pa.table({**self._columns(), PATH: paths})
+
+
+class Files(FileSamples):
     """Files as dicts with their ``name`` and their verified ``content``."""
 
     def __init__(
@@ -113,21 +173,60 @@ class Files(Samples):
         classes: dict[str, str] | None = None,
     ) -> None:
         self._labels = ClassLabels(classes or {})
-        self._fileset, self._files, self._transform = fileset, files, transform
+        self._prefetcher, self._files, self._transform = Prefetcher(fileset), files, transform
 
     def __len__(self) -> int:
         return len(self._files)
 
+    def file(self, index: int) -> File:
+        """Return the file of a sample."""
+        return self._files[index]
+
+    def _columns(self) -> dict[str, Any]:
+        return self._labels.columns([file.name for file in self._files])
+
+    def _expect(self, indices: Iterable[int]) -> None:
+        self._prefetcher.expect(map(self._files.__getitem__, indices))
+
     def _sample(self, index: int) -> Any:
-        with self._fileset.open(self._files[index]) as reader:
+        with self._prefetcher.open(self._files[index]) as reader:
             sample = {"name": reader.name, "content": reader.read()} | self._labels.of(reader.name)
+        return sample if self._transform is None else self._transform(sample)
+
+
+class JoinedFiles(FileSamples):
+    """The files that a package selects, at ``positions`` in ``files``, with the Arrow columns that it adds."""
+
+    def __init__(self, files: FileSamples, positions: Any, added: Any, transform: Transform | None) -> None:
+        self._files, self._positions, self._added, self._transform = files, positions, added, transform
+
+    def __len__(self) -> int:
+        return len(self._positions)
+
+    def file(self, index: int) -> File:
+        """Return the file of a sample."""
+        return self._files.file(int(self._positions[index]))
+
+    def _columns(self) -> dict[str, Any]:
+        own = {name: column.take(self._positions) for name, column in self._files._columns().items()}
+        return own | dict(zip(self._added.schema.names, self._added.columns, strict=True))
+
+    def _expect(self, indices: Iterable[int]) -> None:
+        self._files._expect(int(self._positions[index]) for index in indices)
+
+    def _sample(self, index: int) -> Any:
+        sample = self._files._sample(int(self._positions[index]))
+        if self._added.num_columns:
+            sample |= self._added.slice(index, 1).to_pylist()[0]
         return sample if self._transform is None else self._transform(sample)
 
 
 class Shard(Samples):
     """One rank's samples, in the order of one epoch. Created by `Samples.shard`."""
 
-    def __init__(self, samples: Samples, seed: int | None, rank: int, world_size: int, remainder: str) -> None:
+    def __init__(
+        self, samples: Samples | Sequence[Any], seed: int | None, rank: int, world_size: int, remainder: str
+    ) -> None:
         if not 0 <= rank < world_size:
             raise ValueError(f"rank {rank} is not between 0 and world_size - 1 = {world_size - 1}")
         if seed is not None and not 0 <= operator.index(seed) < 1 << 64:
@@ -160,25 +259,39 @@ class Shard(Samples):
     def __len__(self) -> int:
         return len(self._positions)
 
+    def _expect(self, indices: Iterable[int]) -> None:
+        if isinstance(self._samples, Samples):
+            self._samples._expect(map(self._locate, indices))
+
     def _sample(self, index: int) -> Any:
+        samples, position = self._samples, self._locate(index)
+        return samples._sample(position) if isinstance(samples, Samples) else samples[position]
+
+    def _locate(self, index: int) -> int:
+        """Return a sample's index among all samples."""
         count = len(self._samples)
         position = self._positions[index] % count
         if self._seed is None:
-            return self._samples[position]
+            return position
         epoch = self._epoch.value
         if self._order is None or self._order[0] != epoch:
             import numpy as np
 
             # RandomState's stream is frozen, so ranks with different NumPy releases agree.
             self._order = epoch, np.random.RandomState([*divmod(self._seed, 1 << 32), epoch]).permutation(count)
-        return self._samples[self._order[1][position]]
+        return int(self._order[1][position])
 
     def __iter__(self) -> Iterator[Any]:
         """Iterate; inside a DataLoader worker over that worker's part, as an ``IterableDataset`` must."""
-        torch_data = sys.modules.get("torch.utils.data")
-        worker = torch_data.get_worker_info() if torch_data is not None else None
-        first, step = (0, 1) if worker is None else (worker.id, worker.num_workers)
-        return map(self._sample, range(first, len(self), step))
+        first, step = _worker()
+        return self._stream(range(first, len(self), step))
+
+
+def _worker() -> tuple[int, int]:
+    """Return this process's number among a DataLoader's workers, and their count."""
+    torch_data = sys.modules.get("torch.utils.data")
+    worker = torch_data.get_worker_info() if torch_data is not None else None
+    return (0, 1) if worker is None else (worker.id, worker.num_workers)
 
 
 def _distributed() -> tuple[int, int]:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import functools
 import operator
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any
 
 import pyarrow as pa
@@ -17,16 +18,22 @@ from replica.datasets.content.connectors.type_inference import TYPES
 from replica.datasets.content.errors import NotATable
 from replica.datasets.content.filters import Condition, filter_batch
 from replica.datasets.content.formats import TableFile
-from replica.datasets.content.manifest import File, Manifest
+from replica.datasets.content.manifest import PATH, File, Manifest
 from replica.datasets.content.partitions import partition_values
 
 
 class Table:
-    """Reads the table that a manifest describes."""
+    """Reads the table that a manifest describes. ``expect`` receives the small files that a scan will open."""
 
-    def __init__(self, manifest: Manifest, open_file: Callable[[File], Any]) -> None:
+    def __init__(
+        self,
+        manifest: Manifest,
+        open_file: Callable[[File], Any],
+        expect: Callable[[Iterable[File]], None] = lambda _: None,
+    ) -> None:
         layout = manifest.table
         members = manifest.files if layout is None else [manifest.files[index] for index in layout.members]
+        self._members, self._expect = members, expect
         self._files = [TableFile(file.name, functools.partial(open_file, file)) for file in members]
         self._connector = connector_class(manifest.format)(self._files, manifest.form)
         self._types = manifest.options.types
@@ -47,6 +54,11 @@ class Table:
             ]
         )
         self._native = {field.name for field in stored if field.type == self.schema.field(field.name).type}
+
+    @property
+    def file_names(self) -> list[str]:
+        """The relative paths of the table's files. `batches` also gives each row's as the column `PATH`."""
+        return [file.name for file in self._files]
 
     def check(self, warn: FileWarn) -> None:
         """Verify declared types and partition values against the data. Raises `NotATable`."""
@@ -70,21 +82,40 @@ class Table:
         by_path = [each for each in conditions if each.columns and each.columns <= self._partitions.keys()]
         by_row = [each for each in conditions if not any(each is other for other in by_path)]
         needed = list(dict.fromkeys([*columns, *(name for each in by_row for name in sorted(each.columns))]))
-        schema = pa.schema([self.schema.field(name) for name in needed])
-        stored = [name for name in needed if name not in self._partitions]
+        by_file = {PATH: pa.field(PATH, pa.string())} if PATH not in self.schema.names else {}
+        schema = pa.schema([by_file.get(name) or self.schema.field(name) for name in needed])
+        stored = [name for name in needed if name not in self._partitions and name not in by_file]
         pushed = all_of([each for each in by_row if each.columns <= self._native])
-        for index in range(len(self._files)) if members is None else members:
-            try:
-                values = self._partition_scalars(index)
-                if by_path and not len(filter_batch(make_batch(_repeated(values, 1), 1), all_of(by_path))):
-                    continue
-                for read in self._connector.batches(index, stored, pushed):
-                    batch = read
-                    for name, column in _repeated({n: v for n, v in values.items() if n in needed}, len(read)).items():
-                        batch = batch.append_column(name, column)
-                    yield filter_batch(conform(batch, schema), all_of(by_row)).select(columns)
-            except pa.ArrowException as error:
-                raise NotATable(f"{self._files[index].name}: {error}") from None
+        chosen = range(len(self._files)) if members is None else members
+        chosen = [index for index in chosen if self._may_match(index, by_path)] if by_path else chosen
+        # Of a file with several blocks, a scan may need only some.
+        self._expect(self._members[index] for index in chosen if len(chosen) > 1 and not self._members[index].packed)
+        try:
+            for index in chosen:
+                with self._reading(index):
+                    values = self._partition_scalars(index) | dict.fromkeys(by_file, pa.scalar(self._files[index].name))
+                    values = {name: value for name, value in values.items() if name in needed}
+                    for read in self._connector.batches(index, stored, pushed):
+                        batch = read
+                        for name, column in _repeated(values, len(read)).items():
+                            batch = batch.append_column(name, column)
+                        yield filter_batch(conform(batch, schema), all_of(by_row)).select(columns)
+        finally:
+            self._expect(())
+
+    @contextmanager
+    def _reading(self, index: int) -> Iterator[None]:
+        try:
+            yield
+        except pa.ArrowException as error:
+            raise NotATable(f"{self._files[index].name}: {error}") from None
+
+    def _may_match(self, index: int, conditions: Sequence[Condition]) -> bool:
+        """Return True if a file's partition values meet the conditions."""
+        with self._reading(index):
+            return (
+                len(filter_batch(make_batch(_repeated(self._partition_scalars(index), 1), 1), all_of(conditions))) > 0
+            )
 
     def _partition_scalars(self, index: int) -> dict[str, Any]:
         values = partition_values(self._files[index].name) if self._partitions else {}

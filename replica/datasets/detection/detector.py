@@ -20,6 +20,7 @@ from replica.datasets.detection.progress import Progress, silent
 from replica.datasets.detection.propagation import propagate
 from replica.datasets.detection.stacking import KINDS, StageWeights, misplacement_factors, without_context
 from replica.datasets.detection.table import Floats, Table
+from replica.datasets.detection.violations import enforce, find_violations
 from replica.datasets.detection.voting import GroupVote
 
 THRESHOLD = 0.5
@@ -65,6 +66,9 @@ class Detector:
         predictions.apply_labels(labels)
         labelled = np.zeros(shape, dtype=bool)
         labelled[labels.columns, labels.rows] = True
+        violations = find_violations(table, self._model.profile.constraints)
+        for constraint in violations:
+            enforce(table, constraint, predictions.probabilities, labelled, THRESHOLD)
         return Findings(
             table,
             predictions.probabilities.T.copy(),
@@ -72,6 +76,7 @@ class Detector:
             labelled.T.copy(),
             dependencies=tuple(each for each in dependencies if each.confidence > THRESHOLD),
             suggested={column: (predictions.values(column), codes) for column, codes in predictions.suggested.items()},
+            violations=tuple(violations.values()),
         )
 
     def _calibrate_and_propagate(self, labels: Labels, predictions: Predictions, settings: Settings) -> None:
@@ -111,7 +116,7 @@ def detect(
         table: A pandas or Polars data frame, an Arrow table, or a mapping of column names to values.
         examples: Corrected rows by zero-based position, as a mapping or a pandas data frame with that index. A random
             sample of 10 to 100 rows is enough. Without examples, detection relies on discovered dependencies and
-            synthetic errors.
+            synthetic errors. Several rounds of labelling are given as a list.
         constraints: Functional dependencies such as ``ZipCode -> City``, or denial constraints, one per string.
         progress: Called with the name of the current stage, its completed steps and its total steps.
 

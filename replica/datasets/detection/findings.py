@@ -13,6 +13,7 @@ from numpy.typing import NDArray
 from replica.datasets.detection.dependencies import Dependency, groups_of, present_codes
 from replica.datasets.detection.table import Floats, Ints, Table, position
 from replica.datasets.detection.values import form
+from replica.datasets.detection.violations import Violation
 from replica.extras import extra
 
 CANDIDATES: Final = 30
@@ -47,6 +48,7 @@ class Findings:
         labelled: Boolean mask of the labelled cells.
         dependencies: The declared and discovered dependencies that the labels do not refute.
         suggested: Per column, the values and each row's index into them. Use `suggestion` to read it.
+        violations: The declared constraints that do not hold, whatever the labels say.
     """
 
     table: Table
@@ -55,6 +57,7 @@ class Findings:
     labelled: NDArray[np.bool_]
     dependencies: tuple[Dependency, ...] = ()
     suggested: Mapping[int, tuple[tuple[str, ...], Ints]] = field(default_factory=dict)
+    violations: tuple[Violation, ...] = ()
 
     @property
     def wrong(self) -> NDArray[np.bool_]:

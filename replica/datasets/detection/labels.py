@@ -16,6 +16,9 @@ from replica.spreadsheets import escape_formulas
 YES: Final = frozenset({"yes", "y", "true", "1", "x", "wrong"})
 NO: Final = frozenset({"no", "n", "false", "0", "right"})
 
+EMPTY: Final = "(empty)"
+"""In the column ``right`` of a label file: the cell should be empty."""
+
 
 @dataclass(frozen=True, slots=True)
 class Labels:
@@ -34,6 +37,18 @@ class Labels:
     def __len__(self) -> int:
         return len(self.rows)
 
+    def __add__(self, later: Labels) -> Labels:
+        """Combine two rounds of labelling. Where both label a cell the later counts, but a correction is not lost."""
+        cells: dict[tuple[int, int], tuple[bool, str | None]] = {}
+        for row, column, wrong, right in (*self.cells(), *later.cells()):
+            was_wrong, known = cells.get((row, column), (False, None))
+            cells[row, column] = wrong, known if wrong and was_wrong and right is None else right
+        return self._from_cells((*place, *label) for place, label in cells.items())
+
+    def cells(self) -> list[tuple[int, int, bool, str | None]]:
+        """Return each label as its row, its column, whether the cell is wrong, and the right value."""
+        return list(zip(self.rows.tolist(), self.columns.tolist(), (self.wrong > 0).tolist(), self.right, strict=True))
+
     @classmethod
     def of(cls, table: Table, examples: Any) -> Labels:
         """Convert examples to labels.
@@ -41,7 +56,7 @@ class Labels:
         Args:
             table: The table that the examples refer to.
             examples: `Labels`, or corrected rows: a mapping of zero-based positions to mappings of column names to
-                values, or a pandas data frame indexed by position.
+                values, or a pandas data frame indexed by position. A list of these is added up.
 
         Raises:
             TableError: A row or column is not in the table.
@@ -50,6 +65,8 @@ class Labels:
             examples = {}
         if isinstance(examples, Labels):
             return examples
+        if isinstance(examples, list) and examples and all(map(_is_round, examples)):
+            return sum((cls.of(table, each) for each in examples), cls.of(table, None))
         if hasattr(examples, "iterrows"):
             examples = dict(examples.iterrows())
         if not isinstance(examples, Mapping):
@@ -82,7 +99,7 @@ class Labels:
                 number = _parse_row_number(row[0], table, first=1)
                 for column, value in zip(columns, row[1:], strict=True):
                     held = table.value(number, column)
-                    cells.append((number, column, held if value in _spellings(held) else value))
+                    cells.append((number, column, held if value in _spellings(held) else _unescaped(value)))
             return cls._from_corrections(table, cells)
         found: dict[tuple[int, int], tuple[bool, str | None]] = {}
         for row in rows:
@@ -99,7 +116,8 @@ class Labels:
                     f"row {cell['row']}, column {cell['column']!r} holds {value!r} and the label is about "
                     f"{cell['value']!r}: it belongs to another version of the table"
                 )
-            right = cell.get("right") or None
+            right = "" if cell.get("right") == EMPTY else cell.get("right") or None
+            right = right and _unescaped(right)
             found[place] = answer in YES, right if answer in YES and right != value else None
         return cls._from_cells((row, column, wrong, right) for (row, column), (wrong, right) in found.items())
 
@@ -137,10 +155,21 @@ class Labels:
         )
 
 
+def _is_round(examples: Any) -> bool:
+    if isinstance(examples, Mapping):
+        return all(hasattr(row, "items") for row in examples.values())
+    return isinstance(examples, Labels) or hasattr(examples, "iterrows")
+
+
 def _spellings(value: str) -> set[str]:
     """Return the forms of an unchanged cell in a label file. A spreadsheet may drop a leading apostrophe."""
     escaped = escape_formulas(value)
     return {value, f"'{value}", escaped, escaped if value.startswith("'") else escaped.removeprefix("'")}
+
+
+def _unescaped(cell: str) -> str:
+    """Return a correction without the apostrophe that kept it from being a formula."""
+    return cell[1:] if cell.startswith("'") and escape_formulas(cell[1:]) == cell else cell
 
 
 def _trim(cell: str) -> str:

@@ -13,10 +13,11 @@ from pathlib import Path
 from typing import Any, Final
 
 from replica.datasets.content.cells import read_cells
+from replica.datasets.content.data import Data
 from replica.datasets.content.errors import NotATable, warn_about
 from replica.datasets.content.options import ReadOptions, read_options
 from replica.datasets.detection.labels import Labels
-from replica.datasets.detection.table import Table, TableError
+from replica.datasets.detection.table import Table, TableError, text
 from replica.datasets.simple_csv import CsvError, parse_csv
 from replica.textfiles import read_text
 
@@ -24,11 +25,15 @@ CELLS_MAX: Final = 20_000_000
 """Larger tables are rejected."""
 
 
-def read_table(path: str | Path, options: ReadOptions | Mapping[str, Any] | None = None) -> Table:
+def read_table(path: str | Path | Data, options: ReadOptions | Mapping[str, Any] | None = None) -> Table:
     """Read a table from a file or URL. A guessed format emits a `DataWarning`, which ``options`` can prevent.
 
-    Raises `TableError`, `OSError`, and `ContentError` if a URL cannot be fetched.
+    ``path`` may also be the data of a version (``md.open("name@1.0.0")``), which is read with its own options.
+
+    Raises `TableError`, `OSError`, and `ContentError` if a URL or a version cannot be read.
     """
+    if isinstance(path, Data):
+        return _read_version(path)
     try:
         names, rows = read_cells(str(path), read_options(options), partial(warn_about, path), CELLS_MAX)
     except NotATable as error:
@@ -43,6 +48,14 @@ def read_table(path: str | Path, options: ReadOptions | Mapping[str, Any] | None
         return Table.from_cells(names, [list(column) for column in zip(*rows, strict=True)])
     except TableError as error:
         raise TableError(f"{path}: {error}") from None
+
+
+def _read_version(data: Data) -> Table:
+    if (cells := len(data.schema.names) * len(data)) > CELLS_MAX:
+        raise TableError(f"{data.name}: has {cells} cells, more than {CELLS_MAX}: use a split or a subset")
+    rows = data._verbatim().to_arrow()
+    columns = [[_normalized(text(cell)) for cell in column.to_pylist()] for column in rows.columns]
+    return Table.from_cells([_normalized(name) for name in rows.column_names], columns)
 
 
 def _normalized(cell: str) -> str:

@@ -64,6 +64,7 @@ def render_report(findings: Findings, title: str) -> str:
         omitted=len(order) - len(rows),
         columns=[each for each in counts if each[1]],
         questions=questions,
+        violations=[(_text(each.constraint), each.summary()) for each in findings.violations],
         dependencies=[(_text(each.text(table.names)), _percent(each.exceptions)) for each in findings.dependencies],
     )
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import uuid
 from collections.abc import Iterable, Mapping
@@ -64,6 +65,8 @@ class ContentStore:
         key: str | Iterable[str] | None = None,
         options: ReadOptions | Mapping[str, Any] | None = None,
         storage_options: Mapping[str, Any] | None = None,
+        copy: bool | None = None,
+        unique: bool = True,
     ) -> Artifact:
         """Create a draft version of an asset. The first draft creates the asset.
 
@@ -76,13 +79,20 @@ class ContentStore:
             key: the columns that identify a row. An annotation or split defaults to the key of the data set in ``of``.
             options: how to read the files as a table, such as ``{"header": False}``; stored with the version.
             storage_options: passed to fsspec; not stored.
+            copy: True stores a copy of a local file or directory where frames are stored. Otherwise it stays in place
+                and must not change, which is logged as a warning unless ``copy`` is False.
+            unique: False lets an annotation have several rows per key, such as the boxes of an image.
 
         Raises:
             InvalidValue: the asset is of another kind.
             NotFound, WrongState: an artifact in ``of`` does not exist, or was purged.
             ContentError: the data cannot be read or written. No draft is created.
         """
+        if not unique and (kind != "annotation" or data is None):
+            raise InvalidValue("unique=False is for an annotation with data=")
         if data is None:
+            if copy:
+                raise InvalidValue("copy=True copies the data, so it needs data=")
             if options is not None:
                 raise InvalidValue("options= describes how to read the data, so it needs data=")
             if key is not None:
@@ -92,18 +102,20 @@ class ContentStore:
             raise InvalidValue("the digest is computed from data=, so leave digest= out")
         with extra("data", "numpy", "pyarrow"):
             from replica.datasets.content.manifest import MANIFEST
-            from replica.datasets.content.publisher import key_of, write
+            from replica.datasets.content.publisher import in_place_note, key_of, write
             from replica.datasets.content.sources import default_location
 
         parts = [id_of(each) for each in of]
         revision, store = await asyncio.gather(self._db.at(None), self._identity.ensure())
-        if managed := not as_text("uri", uri) and not isinstance(data, str | os.PathLike):
+        if managed := not as_text("uri", uri) and (bool(copy) or not isinstance(data, str | os.PathLike)):
             uri = f"{default_location()}{upload_directory(store, 'data', f'd-{uuid.uuid4().hex}')}/"
         known = [each for each in await self._reader.objects_at(parts, revision) if isinstance(each, Artifact)]
         columns = key_of(known if kind in {"annotation", "split"} else [], key)
         location, found, manifest = await asyncio.to_thread(
-            write, data, name, uri=uri, key=columns, options=options, storage_options=storage_options
+            write, data, name, uri=uri, key=columns, unique=unique, options=options, storage_options=storage_options
         )
+        if copy is None and (note := in_place_note(data, location)):
+            logging.getLogger("synod.datasets").warning("%s. Pass copy=True to publish a copy, or copy=False", note)
         with_manifest = {**(properties or {}), MANIFEST: manifest.as_property()}
         return await self._assets.create_draft(
             kind, name, parts, register=managed, uri=location, digest=found, properties=with_manifest

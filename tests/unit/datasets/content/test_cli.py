@@ -6,7 +6,10 @@ import pyarrow.parquet as pq
 import pytest
 from click.testing import CliRunner
 
-from replica.cli import main
+from replica.cli import local_store, main
+from replica.cli.datasets import stores
+from replica.client import connect
+from replica.metadata import Metadata
 
 
 @pytest.fixture
@@ -24,7 +27,7 @@ def run(tmp_path):
 def published(run, tmp_path):
     path = tmp_path / "people.csv"
     path.write_text("id,name,since\n1,Ann,2024-01-05\n2,B\x1b[31mo,\n", encoding="utf-8")
-    assert run("publish", "people", path, "--key", "id") == "published people@1.0.0\n"
+    assert run("publish", "people", path, "--key", "id", "--no-copy") == "published people@1.0.0\n"
     return path
 
 
@@ -69,7 +72,7 @@ def test_a_guess_gives_a_warning_unless_flags_are_set(run, tmp_path):
     said = run("publish", "t", path)
     assert said.count("Warning: t: t.csv:") == 2
     flags = ["--names", "n,name", "--encoding", "cp1252"]
-    assert run("publish", "t", path, *flags, "--thousands", ".", "--type", "n=float") == "published t@1.1.0\n"
+    assert run("publish", "t", path, *flags, "--thousands", ".", "--type", "n=float").startswith("published t@1.1.0\n")
     assert run("read", "t", "--limit", 1).split() == ["n", "name", "1200.0", "José"]
     assert "windows-1252" in run("check", path)
     assert "Warning" not in run("check", path, *flags)
@@ -108,3 +111,44 @@ def test_labels_below_an_empty_row_require_the_empty_rows_option(run, tmp_path, 
     said = json.loads(run("check", path, "--labels", labels, "--empty-rows", "drop", "--json"))
     assert (said["rows"], [each for each in said["cells"] if each["row"] == 2]) == (3, [])
     assert json.loads(run("check", path, "--labels", labels, "--empty-rows", "keep", "--json"))["rows"] == 4
+
+
+def test_publishing_in_place_says_so_and_a_copy_survives_an_edit(run, published):
+    assert "published in place" in run("publish", "people", published)
+    assert json.loads(run("publish", "people", published, "--json"))["in_place"]
+    assert run("publish", "kept", published, "--copy") == "published kept@1.0.0\n"
+    published.write_text("id\n9\n")
+    assert "Ann" in run("read", "kept")
+
+
+def test_every_tool_takes_a_version_and_records_its_result_on_it(run, tmp_path):
+    path = tmp_path / "t.csv"
+    for last in ("4.10", "=NA"):
+        path.write_text("id,price,label\n" + "".join(f"{n},3.10,{'ab'[n % 2]}\n" for n in range(40)) + f"40,{last},a\n")
+        run("publish", "t", path, "--key", "id", "--copy", "--type", "id=int")
+    assert "21 (51.2%)" in run("profile", "t@1.0.0")
+    assert "~ id: 40, price: 4.1 -> =NA" in run("diff", "t@1.0.0", "t@1.1.0", "--limit", 99)
+    (labels := tmp_path / "labels.csv").write_text("row,column,value,wrong\n1,price,3.10,yes\n")
+    assert "published t-errors@1.0.0" in run("check", "t@1.0.0", "--labels", labels)
+    assert "published" not in run("check", "t@1.0.0", "--no-record")
+    run("evaluate", "t@1.0.0", "--errors", "typos", "--rows", 0, "--draws", 1)
+    assert "format flags" in run("check", "t@1.0.0", "--no-header", status=2)
+    assert "not about t@1.0.0" in run("check", path, "--labels", labels, "--dataset", "t@1.0.0", status=2)
+    with connect(f"file:{tmp_path / 'store'}") as store:
+        md = Metadata(store)
+        names = {each.name for each in md.lineage(md.resolve("t@1.0.0"), direction="down").nodes.values()}
+    assert names == {f"t{tool}@1.0.0" for tool in ("", "-profile", "-diff", "-errors", "-evaluation")}
+
+
+def test_without_any_store_publishing_starts_the_local_one_and_reading_fails_at_once(tmp_path, monkeypatch):
+    monkeypatch.setenv("SYNOD_HOME", str(tmp_path / "home"))
+    monkeypatch.delenv("SYNOD_ENDPOINTS", raising=False)
+    monkeypatch.setattr(local_store, "_is_listening", lambda _: False)
+    opened = []
+    monkeypatch.setattr(stores, "open_store", lambda endpoints, **_: opened.append(endpoints) or connect("memory:"))
+    (tmp_path / "t.csv").write_text("a,b\n1,2\n")
+    refused = CliRunner().invoke(main, ["data", "read", "t"])
+    assert (refused.exit_code, opened) == (5, [])
+    assert "there is no local store" in refused.stderr
+    assert CliRunner().invoke(main, ["data", "publish", "t", str(tmp_path / "t.csv")]).stdout == "published t@1.0.0\n"
+    assert opened == ["local:"]

@@ -166,3 +166,48 @@ def test_escaped_cells_and_column_names_are_read_back_as_they_were(tmp_path, opt
     read_back = read_labels(labels, read_table(table))
     assert 4 in read_back.rows
     assert not read_back.wrong.any()
+
+
+@pytest.fixture
+def small(tmp_path):
+    (tmp_path / "t.csv").write_text("a,b\n" + "".join(f"{n},{n + 1 if n % 20 else 0}\n" for n in range(1, 61)))
+    return tmp_path / "t.csv"
+
+
+def test_violations_are_printed_and_written(small, tmp_path):
+    (tmp_path / "rules.txt").write_text("t1&GT(t1.a,t1.b)\n")
+    (tmp_path / "more.txt").write_text("a -> b\n")
+    arguments = "check", small, "--constraints", tmp_path / "rules.txt", "--constraints", tmp_path / "more.txt"
+    assert "t1&GT(t1.a,t1.b) is violated by 3 rows (20, 40, 60)" in run(*arguments, "--html", tmp_path / "page.html")
+    assert "3 rows (20, 40, 60)" in (tmp_path / "page.html").read_text(encoding="utf-8")
+    assert json.loads(run(*arguments, "--json"))["violations"][0]["rows"] == [20, 40, 60]
+
+
+def test_label_files_add_up_and_the_later_one_counts(small, tmp_path):
+    (first := tmp_path / "1.csv").write_text("row,a,b\n1,1,2\n20,20,21\n")
+    (second := tmp_path / "2.csv").write_text("row,column,wrong\n1,a,yes\n20,b,yes\n5,b,no\n")
+    said = run("check", small, "--labels", first, "--labels", second, "--questions", tmp_path / "q.csv")
+    assert "reverses 1 earlier label" in said
+    kept = read_labels(tmp_path / "q.csv", read_table(small)).cells()
+    assert {cell[:2]: cell[3] or True for cell in kept if cell[2]} == {(0, 0): True, (19, 1): "21"}
+    assert len(kept) == 5
+
+
+@pytest.mark.parametrize(("option", "cells"), [("--questions", 10), ("--rows", 10)])
+def test_each_round_keeps_the_labels_of_the_rounds_before(small, tmp_path, option, cells):
+    def answer(path):
+        lines = path.read_text(encoding="utf-8-sig").replace(",,\n", ",no,\n").splitlines()
+        lines[1] = lines[1].replace(",no,", ",yes,(empty)") if option == "--questions" else f"{lines[1]}7"
+        path.write_text("\n".join(lines))
+
+    first, second = tmp_path / "1.csv", tmp_path / "2.csv"
+    run("check", small, option, first)
+    answer(first)
+    given = set(read_labels(first, read_table(small)).cells())
+    run("check", small, "--labels", first, option, second)
+    answer(second)
+    both = set(read_labels(second, read_table(small)).cells())
+    assert given < both
+    assert len(both) == 2 * cells
+    run("check", small, option, second)  # replaces a file whose answers were not given back
+    assert both <= set(read_labels(second, read_table(small)).cells())

@@ -1,0 +1,165 @@
+"""`synod data profile` and `synod data diff`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+import click
+import msgspec
+
+from replica.cli.connection import connection_options
+from replica.cli.datasets.read_options import printing_warnings
+from replica.cli.datasets.stores import open_metadata, open_version, record_option, recording
+from replica.cli.datasets.versions import content_errors
+from replica.output import json_text, printable
+
+if TYPE_CHECKING:
+    from replica.datasets.exploration import ColumnProfile, Diff, Overlap, Profile
+    from replica.metadata import Metadata
+
+_split = click.option("--split", metavar="NAME", help="Only this split, such as train.")
+
+
+@click.command()
+@click.argument("version", metavar="NAME@VERSION")
+@_split
+@click.option("--label", metavar="COLUMN", help="Count the classes of this column. Default: label, class or target.")
+@record_option
+@connection_options
+@printing_warnings
+def profile(
+    *, version: str, split: str | None, label: str | None, record: bool, as_json: bool, **connection: Any
+) -> None:
+    """Print the columns, missing values, distributions and class balance of a version.
+
+    Also counts the samples that its splits share. A version without a table is profiled by its files.
+    """
+    with content_errors(as_json=as_json), open_metadata(connection, as_json=as_json) as metadata:
+        from replica.datasets import exploration
+
+        found = exploration.profile(open_version(metadata, version, split), label=label)
+        _report(metadata, found, _profile_lines(found), record=record, as_json=as_json)
+
+
+@click.command()
+@click.argument("before", metavar="NAME@VERSION")
+@click.argument("after", metavar="NAME@VERSION")
+@_split
+@click.option(
+    "--key", multiple=True, metavar="COLUMN", help="A column that identifies rows. Default: the version's key."
+)
+@click.option(
+    "--limit", type=click.IntRange(min=0), default=5, show_default=True, metavar="N", help="Examples of each kind."
+)
+@record_option
+@connection_options
+@printing_warnings
+def diff(
+    *,
+    before: str,
+    after: str,
+    split: str | None,
+    key: tuple[str, ...],
+    limit: int,
+    record: bool,
+    as_json: bool,
+    **connection: Any,
+) -> None:
+    """Print the rows or files that were added, removed and changed from one version to another.
+
+    Also compares their columns, and counts the samples that splits share or that moved to another split.
+    """
+    with content_errors(as_json=as_json), open_metadata(connection, as_json=as_json) as metadata:
+        from replica.datasets import exploration
+
+        old, new = (open_version(metadata, each, split) for each in (before, after))
+        found = exploration.diff(old, new, key=key, examples=limit)
+        _report(metadata, found, _diff_lines(found), record=record, as_json=as_json)
+
+
+def _report(metadata: Metadata, found: Profile | Diff, lines: Iterator[str], *, record: bool, as_json: bool) -> None:
+    from replica.datasets import exploration
+
+    click.echo(json_text(msgspec.to_builtins(found)) if as_json else "\n".join(lines))
+    if record:
+        recording(lambda: exploration.record(metadata, found), as_json=as_json)
+
+
+def _table(*rows: Sequence[object]) -> list[str]:
+    from replica.cli.status import table
+
+    return [
+        "",
+        *table([tuple(printable(f"{cell:,}" if isinstance(cell, int) else str(cell)) for cell in row) for row in rows]),
+    ]
+
+
+def _profile_lines(found: Profile) -> Iterator[str]:
+    name = f"{found.version}, split {found.split}" if found.split else found.version
+    yield printable(f"{name}: {found.count:,} {found.unit}, of which {found.duplicates:,} repeat another's content")
+    columns = [(each.name, each.type, each.missing, each.distinct, _summary(each)) for each in found.columns]
+    yield from _table(("COLUMN", "TYPE", "MISSING", "DISTINCT", "VALUES"), *columns)
+    if found.label:
+        totals = {"": found.count, **found.splits}
+        rows = [
+            (label, *(_share(found.classes[split].get(label, 0), total) for split, total in totals.items()))
+            for label in found.classes[""]
+        ]
+        yield from _table((found.label, "ALL", *found.splits), *rows)
+    if found.splits:
+        yield from _table(("SPLIT", found.unit.upper()), *found.splits.items())
+        yield from _overlaps(found.shared, "") if found.shared else ["No split shares a sample with another."]
+
+
+def _share(count: int, total: int) -> str:
+    return f"{count:,} ({count / max(total, 1):.1%})"
+
+
+def _summary(column: ColumnProfile) -> str:
+    if column.histogram:
+        most = max(count for _, _, count in column.histogram)
+        bars = "".join(" ▁▂▃▄▅▆▇█"[-(-8 * count // most)] for _, _, count in column.histogram)
+        low, high = column.histogram[0][0], column.histogram[-1][1]
+        return f"{low:.6g} {bars} {high:.6g}, median {column.quartiles[1]:.6g}, mean {column.mean:.6g}"
+    if column.frequent and not column.type.startswith(("date", "time")):
+        return ", ".join(f"{value[:30]} ({count:,})" for value, count in column.frequent[:3])
+    return "" if column.minimum is None or column.maximum is None else f"{column.minimum[:30]} to {column.maximum[:30]}"
+
+
+def _overlaps(overlaps: Sequence[Overlap], where: str, verb: str = "are also in") -> Iterator[str]:
+    for each in overlaps:
+        yield printable(f"{where}{each.count:,} samples of {each.second} {verb} {each.first}")
+
+
+def _diff_lines(found: Diff) -> Iterator[str]:
+    counts = ", ".join(f"{getattr(found, kind):,} {kind}" for kind in ("added", "removed", "changed", "unchanged"))
+    yield printable(f"{found.before} to {found.after}: {found.unit} {counts}")
+    if not found.key:
+        yield "There is no key, so a changed sample counts as removed and added: name one with --key."
+    if found.files:
+        yield f"All files: {', '.join(f'{count:,} {kind}' for kind, count in found.files.items())}"
+    columns = [
+        *((name, f"added ({kind})") for name, kind in found.columns_added.items()),
+        *((name, f"removed ({kind})") for name, kind in found.columns_removed.items()),
+        *((name, f"{old} is now {new}") for name, (old, new) in found.columns_retyped.items()),
+        *((name, f"changed in {count:,} {found.unit}") for name, count in found.changed_by_column.items()),
+    ]
+    yield from _table(("COLUMN", "CHANGE"), *columns) if columns else ()
+    yield from [""] * bool(found.examples)
+    for each in found.examples:
+        sign = "+" if each.before is None else "-" if each.after is None else "~"
+        yield printable(f"{sign} {_cells(each.before or each.after or {}, each.after or each.before or {})}")
+    yield from _overlaps(found.shared_before, f"In {found.before}, ")
+    yield from _overlaps(found.shared_after, f"In {found.after}, ")
+    yield from _overlaps(found.moved, f"In {found.after}, ", "were in the earlier")
+
+
+def _cells(before: Mapping[str, str | None], after: Mapping[str, str | None]) -> str:
+    def show(value: str | None) -> str:
+        return "(null)" if value is None else value
+
+    return ", ".join(
+        f"{name}: {show(old)}" + (f" -> {show(after[name])}" if after[name] != old else "")
+        for name, old in before.items()
+    )

@@ -1,0 +1,68 @@
+"""The metadata store of the `synod data` commands."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any
+
+import click
+from click.core import ParameterSource
+
+from replica.cli.connection import open_store
+from replica.cli.exit_status import exit_on_error
+from replica.cli.local_store import default_cluster_runs, with_local_default
+from replica.output import printable
+
+if TYPE_CHECKING:
+    from replica.datasets.content import Data
+    from replica.datasets.interfaces import Artifact
+    from replica.metadata import Metadata
+
+record_option = click.option(
+    "--record/--no-record", default=True, help="Publish the result as an annotation of the version. Default: on."
+)
+
+
+@contextmanager
+def open_metadata(connection: dict[str, Any], *, as_json: bool, create: bool = False) -> Iterator[Metadata]:
+    """Open the store, and turn its errors into an exit status.
+
+    Without endpoints, a cluster or a local store, ``create`` starts the local store. Otherwise the command fails at
+    once, unless it was given a time to wait for a cluster.
+    """
+    with exit_on_error(as_json=as_json):
+        from replica.client import Unavailable
+        from replica.metadata import Metadata
+        from replica.metadata.tracking.settings import local_store
+
+        source = click.get_current_context().get_parameter_source
+        waits = source("timeout_s") is not ParameterSource.DEFAULT
+        is_fresh = source("endpoints") is ParameterSource.DEFAULT and not local_store().is_dir()
+        if is_fresh and not create and not waits and not default_cluster_runs():
+            error = Unavailable(f"no replica listens at {connection['endpoints']}, and there is no local store")
+            error.advice = "publish a version first, or give --endpoints"
+            raise error
+        chosen = with_local_default(connection, create=create)
+        if is_fresh and chosen is not connection and not as_json:
+            click.echo(f"Starting the local store in {click.format_filename(local_store())}", err=True)
+        with open_store(**chosen) as store:
+            yield Metadata(store)
+
+
+def open_version(metadata: Metadata, name: str, split: str | None) -> Data:
+    """Open a version, or one of its splits."""
+    data = metadata.open(name)
+    return data if split is None else data.split(split)
+
+
+def recording(publish: Callable[[], Artifact], *, as_json: bool) -> None:
+    """Publish a result that has been printed. A caller who may only read gets a warning."""
+    from replica.client import PermissionDenied
+
+    try:
+        made = publish()
+    except PermissionDenied as error:
+        click.echo(printable(f"Warning: the result was not recorded ({error.reason}); pass --no-record"), err=True)
+    else:
+        click.echo(printable(f"published {made.name}"), err=as_json)

@@ -1,0 +1,156 @@
+"""The annotations and splits of a package: which of them apply to its samples, and by which key.
+
+A table's rows are keyed by columns. Files are keyed by their relative path, or by a column of their metadata.
+A split, or a table of annotations, that cannot be applied raises `WrongKey`: reading on would yield other samples than
+the package describes.
+"""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any, Final
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from replica.datasets.content.errors import ContentError, WrongKey, warn_about
+from replica.datasets.content.joins import JoinedTable
+from replica.datasets.content.manifest import MANIFEST, PATH
+from replica.datasets.interfaces import ANNOTATION, SPLIT, is_report
+
+if TYPE_CHECKING:
+    from replica.datasets.content.data import Data
+    from replica.datasets.content.table import Table
+
+PATH_COLUMNS: Final = ("name", "file_name", "filename", "file", "path", "file_path", "filepath")
+"""In a part without a key, the first of these columns names the files."""
+
+
+def join_to_rows(parts: Mapping[str, Data], rows: Table, key: tuple[str, ...]) -> list[JoinedTable]:
+    """Return the joins for a table with this key. One of several files may also be keyed by path. Raises `WrongKey`."""
+    columns, paths = rows.schema.names, rows.file_names
+    taken, found = list(columns), []
+    for label, (part, table) in _read_tables(parts).items():
+        own = part.manifest.key or key
+        named = own or _path_key(table)
+        if len(paths) > 1 and len(named) == 1 and named[0] in set(table.column_names) - set(columns):
+            found.append(_join_by_path(label, part, table, named, taken, samples=pa.table({PATH: paths})))
+            continue
+        if not own:
+            raise _refusal(label, "neither it nor the data set has a key. Publish it again with key= (--key)")
+        for names, owner in ((table.column_names, "it"), (columns, "the data set")):
+            if missing := [name for name in own if name not in names]:
+                raise _refusal(label, f"{owner} has no column {missing[0]!r}. Publish it with a key that both have")
+        found.append(_join(label, part, table, own, taken))
+    return found
+
+
+def join_to_files(parts: Mapping[str, Data], samples: Any) -> list[JoinedTable]:
+    """Return the joins for files, given the table of `FileSamples.describe`. Raises `WrongKey`."""
+    taken, found = [*samples.column_names, "name", "content"], []
+    for label, (part, table) in _read_tables(parts).items():
+        if not (key := part.manifest.key or _path_key(table)):
+            raise _refusal(label, "no column names the files. Publish it again with key= (--key)")
+        if set(key) <= set(samples.column_names):
+            found.append(_check_matches(_join(label, part, table, key, taken), samples))
+        else:
+            found.append(_join_by_path(label, part, table, key, taken, samples=samples))
+    return found
+
+
+def _path_key(table: Any) -> tuple[str, ...]:
+    names = table.column_names
+    return tuple(names if len(names) == 1 else [name for name in PATH_COLUMNS if name in names][:1])
+
+
+def _join_by_path(
+    label: str, part: Data, table: Any, key: tuple[str, ...], taken: list[str], *, samples: Any
+) -> JoinedTable:
+    paths = table.column(key[0]).to_pylist()
+    if len(key) > 1 or not all(isinstance(each, str) for each in paths):
+        raise _refusal(label, f"files are keyed by relative path, and its key is {', '.join(key)}")
+    column = pa.array(_normalize(paths, set(samples.column(PATH).to_pylist())), pa.string())
+    keyed = table.set_column(table.column_names.index(key[0]), PATH, column)
+    return _check_matches(_join(label, part, keyed, (PATH,), taken), samples)
+
+
+def _normalize(paths: list[str], known: set[str]) -> list[str]:
+    return [path if path in known else posixpath.normpath(path.replace("\\", "/")) for path in paths]
+
+
+def _check_matches(joined: JoinedTable, samples: Any) -> JoinedTable:
+    """Refuse a part that names none of the files, and warn of one that also names others."""
+    unmatched = joined.unmatched(samples)
+    if not len(unmatched) or not len(samples):
+        return joined
+    given, expected = (", ".join(repr(t.column(n)[0].as_py()) for n in joined.key) for t in (unmatched, samples))
+    if len(unmatched) == joined.key_count:
+        raise _refusal(joined.label, f"it names {given}, and none of the files, such as {expected}")
+    warn_about(joined.label, f"{len(unmatched)} of its keys name no sample of the data set, such as {given}")
+    return joined
+
+
+def _join(label: str, part: Data, table: Any, key: tuple[str, ...], taken: list[str]) -> JoinedTable:
+    joined = JoinedTable(table, key, label, taken, is_split=part.artifact.type == SPLIT, unique=part.manifest.unique)
+    taken += joined.names
+    return joined
+
+
+def _read_tables(parts: Mapping[str, Data]) -> dict[str, tuple[Data, Any]]:
+    """Read the splits, and those annotations that are tables."""
+    found = {}
+    for label, part in parts.items():
+        artifact = part.artifact
+        if artifact.type == SPLIT and not artifact.uri:
+            warn_about(label, "this split has no data, so it selects no samples: the package yields all of them")
+        elif artifact.type == SPLIT:
+            try:
+                found[label] = part, part._all_rows()
+            except ContentError as error:
+                if MANIFEST in artifact.custom and not isinstance(error, ValueError):
+                    raise  # the location failed
+                raise _refusal(label, str(error)) from error
+        elif artifact.type == ANNOTATION and artifact.uri and not is_report(artifact):
+            if MANIFEST in artifact.custom and part.is_table:
+                found[label] = part, part._all_rows()
+            else:
+                warn_about(label, "this annotation was not published as a table, and is not joined: read it in parts")
+    return found
+
+
+def _refusal(label: str, reason: str) -> WrongKey:
+    return WrongKey(f"{label} cannot be applied to the package's data set: {reason}")
+
+
+def named_splits(joins: list[JoinedTable]) -> dict[str, str]:
+    """Return the label of the part that defines each split that can be selected by name.
+
+    A part names splits by the values of its split column. Several parts of only keys are splits under their own names.
+    If two parts use one name, each is prefixed like a clashing column.
+    """
+    lists = [each for each in joins if each.is_split and not each.names]
+    pairs = [(each.label.partition("@")[0], each.label) for each in lists if len(lists) > 1]
+    pairs += [(name, each.label) for each in joins for name in each.split_names]
+    names = [name for name, _ in pairs]
+    return {name if names.count(name) == 1 else f"{label.partition('@')[0]}.{name}": label for name, label in pairs}
+
+
+def select_split(joins: list[JoinedTable], name: str) -> list[JoinedTable]:
+    """Return the joins that yield one of `named_splits`."""
+    label = named_splits(joins)[name]
+    chosen = next(each for each in joins if each.label == label)
+    if not chosen.names:
+        return [each for each in joins if each is chosen or each.names or not each.is_split]
+    value = name if name in chosen.split_names else name.removeprefix(f"{label.partition('@')[0]}.")
+    return [each.only(value) if each is chosen else each for each in joins]
+
+
+def apply(joins: list[JoinedTable], samples: Any) -> tuple[Any, Any]:
+    """Return the positions of the selected files among ``samples``, and the columns that the joins add to them."""
+    position = f"{PATH} position"
+    table = samples.append_column(position, pc.cumulative_sum(pa.repeat(pa.scalar(1), len(samples)), start=-1))
+    batch = pa.record_batch([column.combine_chunks() for column in table.columns], table.column_names)
+    for each in joins:
+        batch = each.join(batch)
+    return batch.column(position).to_numpy(), batch.select([name for each in joins for name in each.names])

@@ -1,0 +1,120 @@
+"""Matches the rows of a checked table with those of a published version, by key or content.
+
+The checked table may be a copy that was sorted, filtered or saved in another format. Cells are compared as values, so
+``3.10`` equals ``3.1`` unless the text alone already tells the rows apart.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict, deque
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from datetime import datetime
+from decimal import Decimal
+from typing import Final, NamedTuple
+
+import numpy as np
+
+from replica.datasets.content import Data
+from replica.datasets.content.delimited.headers import MISSING
+from replica.datasets.detection.findings import Findings
+from replica.datasets.detection.readers import read_table
+from replica.datasets.detection.table import Ints, Table, TableError
+
+_NUMBER: Final = re.compile(r"[-+]?(\d+\.?\d*|\.\d+)([eE][-+]?\d{1,3})?")
+_SIGNIFICANT_DIGITS: Final = 12
+"""Parsers differ in the last digits of a float."""
+
+
+class Match(NamedTuple):
+    """Where the checked rows are in a version."""
+
+    rows: Ints | None
+    """The version's number of each row; None if the numbers are the same."""
+    split: str
+
+
+def match_rows(findings: Findings, data: Data) -> Match:
+    """Find the checked rows in a version, or in one of its splits.
+
+    Raises:
+        TableError: They are not its rows.
+        ContentError: The version cannot be read.
+    """
+    sections = data._sections()
+    problems = []
+    for section in sections:
+        try:
+            rows = _match_section(findings, section)
+        except TableError as error:
+            problems.append(f"{section.split_name}: {error}" if len(sections) > 1 else str(error))
+        else:
+            return Match(None if np.array_equal(rows, np.arange(len(rows))) else rows, section.split_name)
+    raise TableError(
+        f"the findings are not about {data.name} ({'; '.join(problems)}). They were not published: check the version "
+        "itself, or publish the checked table as a new version"
+    )
+
+
+def _match_section(findings: Findings, data: Data) -> Ints:
+    verbatim = read_table(data)
+    with suppress(TableError):
+        return _match(findings, verbatim, data.key, str)
+    with suppress(TableError):
+        return _match(findings, verbatim, data.key, _canonical)
+    return _match(findings, Table.of(data), data.key, _canonical)
+
+
+def _match(findings: Findings, version: Table, key: tuple[str, ...], spell: Callable[[str], str]) -> Ints:
+    checked = findings.table
+    shared = [name for name in checked.names if name in version.names]
+    for name, flagged in zip(checked.names, findings.wrong.sum(axis=0), strict=True):
+        if name not in shared and (flagged or not shared):
+            raise TableError(f"it has no column {name!r}")
+    keyed = bool(key) and set(key) <= set(shared)
+    own, published = (_rows(table, key if keyed else shared, spell) for table in (checked, version))
+    if own == published:
+        rows = np.arange(checked.rows)
+    else:
+        rows = _look_up(own, published, interchangeable=len(shared) == len(version.names))
+    for row, column in np.argwhere(findings.wrong).tolist() if keyed else ():
+        name = checked.names[column]
+        if spell(checked.value(row, column)) != spell(version.value(rows[row], version.names.index(name))):
+            raise TableError(f"row {row + 1} has another value in the column {name!r} there")
+    return rows
+
+
+def _look_up(own: list[tuple[str, ...]], published: list[tuple[str, ...]], *, interchangeable: bool) -> Ints:
+    """Return the position of each row. Equal rows are taken in order if they are ``interchangeable``."""
+    positions: dict[tuple[str, ...], deque[int]] = defaultdict(deque)
+    for number, row in enumerate(published):
+        positions[row].append(number)
+    found = np.empty(len(own), np.int64)
+    for number, row in enumerate(own):
+        if not (candidates := positions.get(row)):
+            raise TableError(f"row {number + 1} is not among its rows")
+        if len(candidates) > 1 and not interchangeable:
+            raise TableError(f"without its other columns, row {number + 1} matches several of its rows")
+        found[number] = candidates.popleft()
+    return found
+
+
+def _rows(table: Table, names: Sequence[str], spell: Callable[[str], str]) -> list[tuple[str, ...]]:
+    columns = (table.columns[table.names.index(name)] for name in names)
+    return list(zip(*(np.array([*map(spell, each.values)], object)[each.codes] for each in columns), strict=True))
+
+
+def _canonical(cell: str) -> str:
+    """Return one spelling for all ways in which readers write a missing value, a number, a boolean or a time."""
+    text = cell.strip()
+    if text in MISSING:
+        return ""
+    if _NUMBER.fullmatch(text):
+        number = Decimal(text)
+        return str(int(number)) if number == number.to_integral_value() else f"{float(number):.{_SIGNIFICANT_DIGITS}g}"
+    if text.lower() in {"true", "false"}:
+        return text.lower()
+    with suppress(ValueError):
+        return datetime.fromisoformat(text).isoformat()
+    return text

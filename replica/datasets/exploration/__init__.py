@@ -1,0 +1,15 @@
+"""Profiles and diffs of data set versions.
+
+    profile(md.open("hospital@1.1.0"))
+    diff(md.open("hospital@1.0.0"), md.open("hospital@1.1.0"))
+
+Samples are streamed into a temporary DuckDB database, which spills to disk, so memory does not grow with their number.
+Files are described by the manifest, and are not read. Both functions need the extra ``data``.
+"""
+
+from replica.datasets.exploration.comparison import diff
+from replica.datasets.exploration.lineage import record
+from replica.datasets.exploration.profiling import profile
+from replica.datasets.exploration.results import ColumnProfile, Diff, Overlap, Profile, SampleChange
+
+__all__ = ["profile", "diff", "record", "Profile", "ColumnProfile", "Diff", "SampleChange", "Overlap"]

@@ -1,0 +1,148 @@
+"""`profile`: the columns, missing values, distributions and class balance of a version."""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING, Any, Final
+
+from replica.datasets.content import Data
+from replica.datasets.exploration.results import ColumnProfile, Profile
+from replica.datasets.reports import TEXT_CHARACTERS_MAX, shorten
+from replica.extras import extra
+
+if TYPE_CHECKING:
+    from replica.datasets.exploration.workspace import Workspace
+
+BINS: Final = 20
+FREQUENT_VALUES: Final = 10
+CLASSES_MAX: Final = 100
+EXACT_ROWS_MAX: Final = 1_000_000
+"""Exact quartiles need a column in memory."""
+
+MAGNITUDE_MAX: Final = 1e140
+"""A sum of squares of larger numbers could overflow, so they count as infinite."""
+
+MISSING_CLASS: Final = "(missing)"
+
+
+def profile(data: Data, *, label: str | None = None) -> Profile:
+    """Profile the rows of a version, or its files if it has no table. All splits are included.
+
+    Args:
+        data: What ``md.open`` returned, or one of its splits.
+        label: The column whose classes are counted. By default ``label_name``, ``label``, ``class`` or ``target``.
+
+    Raises:
+        ContentError: The data cannot be read, or the column does not exist.
+    """
+    with extra("data"):
+        from replica.datasets.exploration.overlap import SplitContents, content_hash
+        from replica.datasets.exploration.sample_table import SampleTable
+        from replica.datasets.exploration.workspace import open_workspace
+
+    samples = SampleTable(data)
+    schema, label = samples.schema, samples.label(label)
+    names, content = schema.names, samples.content(label)
+    with open_workspace() as space:
+        stored = [f"{_stored(f'c{number}', field.type)} AS c{number}" for number, field in enumerate(schema)]
+        digest = content_hash(content, schema, schema, [names.index(name) for name in content])
+        count = space.load("samples", samples, names, [*stored, f"{digest} AS content"])
+        columns = tuple(_profile_column(space, f"c{number}", field, count) for number, field in enumerate(schema))
+        splits = SplitContents(space, "splits", samples, content, other=schema, label=label)
+        classes = {}
+        if label:
+            classes[""] = _count_classes(space, f"SELECT c{names.index(label)}::VARCHAR AS class FROM samples")
+            for number, name in enumerate(splits.counts):
+                classes[name] = _count_classes(space, f"SELECT class FROM splits WHERE split = {number}")
+        return Profile(
+            version=data.name,
+            split=data.split_name,
+            unit=samples.unit,
+            count=count,
+            duplicates=count - space.row("SELECT count(*) FROM (SELECT DISTINCT content FROM samples)")[0],
+            columns=columns,
+            label=label,
+            classes=classes,
+            splits=splits.counts,
+            shared=splits.shared(),
+        )
+
+
+def _is_opaque(kind: Any) -> bool:
+    """Return True for bytes, lists and records, of which only a hash is kept."""
+    import pyarrow as pa
+
+    from replica.datasets.exploration.workspace import plain_type
+
+    return bool(pa.types.is_nested(kind := plain_type(kind)) or "binary" in str(kind))
+
+
+def _stored(column: str, kind: Any) -> str:
+    """Return the SQL for what is kept of a value. Every kind of missing value becomes null."""
+    import pyarrow as pa
+
+    from replica.datasets.exploration.workspace import hashed, plain_type
+
+    if _is_opaque(kind):
+        return f"CASE WHEN {column} IS NOT NULL THEN {hashed(column, kind)} END"
+    if pa.types.is_floating(plain_type(kind)):
+        return f"CASE WHEN NOT isnan({column}) THEN {column} END"
+    if pa.types.is_string(plain_type(kind)):
+        # The hash keeps long texts apart, and follows the part that is shown.
+        long = f"left({column}, {TEXT_CHARACTERS_MAX}) || hash({column})"
+        return (
+            rf"CASE WHEN regexp_full_match({column}, '\s*') THEN NULL "
+            f"WHEN length({column}) > {TEXT_CHARACTERS_MAX} THEN {long} ELSE {column} END"
+        )
+    return column
+
+
+def _profile_column(space: Workspace, column: str, field: Any, count: int) -> ColumnProfile:
+    from replica.datasets.exploration.workspace import is_number, plain_type
+
+    present, low, high = space.row(
+        f"SELECT count({column}), min({column})::VARCHAR, max({column})::VARCHAR FROM samples"
+    )
+    values = f"FROM samples WHERE {column} IS NOT NULL"
+    (distinct,) = space.row(f"SELECT count(*) FROM (SELECT DISTINCT {column} {values})")
+    found: dict[str, Any] = {}
+    if present and not _is_opaque(field.type):
+        found = {"minimum": shorten(low), "maximum": shorten(high)}
+        if distinct < present:
+            top = space.rows(
+                f"SELECT {column}::VARCHAR, n FROM (SELECT {column}, count(*) AS n {values} GROUP BY 1 "
+                f"ORDER BY n DESC, 1 LIMIT {FREQUENT_VALUES}) ORDER BY n DESC, {column}"
+            )
+            found["frequent"] = tuple((shorten(value), times) for value, times in top)
+        if is_number(plain_type(field.type)):
+            found |= _distribution(space, column, exact=count <= EXACT_ROWS_MAX, whole="int" in str(field.type))
+    return ColumnProfile(name=field.name, type=str(field.type), missing=count - present, distinct=distinct, **found)
+
+
+def _distribution(space: Workspace, column: str, *, exact: bool, whole: bool) -> dict[str, Any]:
+    finite = f"FROM (SELECT {column}::DOUBLE AS x FROM samples) WHERE abs(x) < {MAGNITUDE_MAX}"
+    quantiles = "quantile_cont" if exact else "approx_quantile"
+    low, high, mean, deviation, quartiles = space.row(
+        f"SELECT min(x), max(x), avg(x), stddev_samp(x), {quantiles}(x, [0.25, 0.5, 0.75]) {finite}"
+    )
+    if low is None:
+        return {}
+    # A bin of integers spans a whole number of them, or some bins would hold one value more than others.
+    width = (max(math.ceil((high - low + 1) / BINS), 1) if whole else (high - low) / BINS) or 1.0
+    bins = f"SELECT least(floor((x - ?) / ?), {BINS - 1})::INTEGER, count(*) {finite} GROUP BY 1"
+    counts = dict(space.rows(bins, low, float(width)))
+    histogram = tuple(
+        (low + n * width, min(low + (n + 1) * width - whole, high), counts.get(n, 0)) for n in range(max(counts) + 1)
+    )
+    return {"mean": mean, "deviation": deviation, "quartiles": tuple(quartiles), "histogram": histogram}
+
+
+def _count_classes(space: Workspace, query: str) -> dict[str, int]:
+    counts: dict[str, int] = {}
+    for name, count in space.rows(
+        f"SELECT nullif(nullif(trim(class), ''), 'nan'), count(*) FROM ({query}) GROUP BY 1 "
+        f"ORDER BY 2 DESC, 1 LIMIT {CLASSES_MAX}"
+    ):
+        shown = MISSING_CLASS if name is None else shorten(name)
+        counts[shown] = counts.get(shown, 0) + count
+    return counts

@@ -1,0 +1,92 @@
+"""The results of `profile` and `diff`. ``msgspec.to_builtins`` converts them to JSON values."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+import msgspec
+
+Unit = Literal["rows", "files"]
+
+
+class ColumnProfile(msgspec.Struct, frozen=True, kw_only=True):
+    """The statistics of one column. Values are given as text, and long ones are truncated."""
+
+    name: str
+    type: str
+    missing: int
+    """Nulls, NaNs and blank texts. No other statistic includes them."""
+    distinct: int
+    minimum: str | None = None
+    maximum: str | None = None
+    mean: float | None = None
+    """Of the finite numbers, like the next three fields."""
+    deviation: float | None = None
+    quartiles: tuple[float, ...] = ()
+    """Approximate above a million rows."""
+    histogram: tuple[tuple[float, float, int], ...] = ()
+    """The lower edge, the upper edge and the count of equally wide bins."""
+    frequent: tuple[tuple[str, int], ...] = ()
+    """The most frequent values with their counts; empty if no value repeats."""
+
+
+class Overlap(msgspec.Struct, frozen=True):
+    """The number of samples of the split ``second`` whose content also occurs in the split ``first``."""
+
+    first: str
+    second: str
+    count: int
+
+
+class Profile(msgspec.Struct, frozen=True, kw_only=True):
+    """The profile of a version."""
+
+    version: str
+    split: str = ""
+    unit: Unit
+    count: int
+    duplicates: int
+    """Samples that repeat the content of another, apart from its key and label."""
+    columns: tuple[ColumnProfile, ...]
+    label: str = ""
+    """The column whose classes are counted."""
+    classes: dict[str, dict[str, int]] = {}
+    """The count of each of the most frequent classes, by split. The split ``""`` stands for all samples."""
+    splits: dict[str, int] = {}
+    shared: tuple[Overlap, ...] = ()
+
+
+class SampleChange(msgspec.Struct, frozen=True):
+    """An example of a diff. Of a changed sample, only the key and the changed columns are given."""
+
+    before: dict[str, str | None] | None
+    """None if the sample was added."""
+    after: dict[str, str | None] | None
+    """None if the sample was removed."""
+
+
+class Diff(msgspec.Struct, frozen=True, kw_only=True):
+    """The differences between two versions. Samples are compared on the columns that both have."""
+
+    before: str
+    after: str
+    split: str = ""
+    unit: Unit
+    key: tuple[str, ...]
+    """Without one, a changed sample counts as removed and added."""
+    added: int
+    removed: int
+    changed: int
+    unchanged: int
+    changed_by_column: dict[str, int] = {}
+    columns_added: dict[str, str] = {}
+    """Their types, by name."""
+    columns_removed: dict[str, str] = {}
+    columns_retyped: dict[str, tuple[str, str]] = {}
+    files: dict[str, int] = {}
+    """For two directories, how many of all their files were ``added``, ``removed`` and ``changed``."""
+    examples: tuple[SampleChange, ...] = ()
+    shared_before: tuple[Overlap, ...] = ()
+    shared_after: tuple[Overlap, ...] = ()
+    moved: tuple[Overlap, ...] = ()
+    """Samples of a split of the later version that were in another split of the earlier one."""

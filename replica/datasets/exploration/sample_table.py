@@ -1,0 +1,111 @@
+"""A version's samples as one stream of Arrow batches: its rows, or a row for each file."""
+
+from __future__ import annotations
+
+import functools
+import posixpath
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, Final
+
+import pyarrow as pa
+
+from replica.datasets.content import ContentError, Data
+from replica.datasets.content.joins import SPLIT_COLUMNS
+from replica.datasets.content.manifest import PATH
+from replica.datasets.exploration.results import Unit
+from replica.datasets.reports import shorten
+
+DIGEST: Final = "file digest"
+LABEL_COLUMNS: Final = ("label_name", "label", "class", "target")
+"""The first of these columns holds the classes, unless another is named."""
+
+BATCH_ROWS: Final = 1 << 18
+
+
+class SampleTable:
+    """The samples of all splits of some data, with the columns that a package adds."""
+
+    def __init__(self, data: Data) -> None:
+        self.data = data
+        self.unit: Unit = "rows" if data.is_table else "files"
+        self._sections = data._sections()
+
+    @functools.cached_property
+    def _files(self) -> Any:
+        return pa.concat_tables(map(_describe_files, self._sections))
+
+    @property
+    def schema(self) -> Any:
+        """The Arrow schema."""
+        return self.data.schema if self.unit == "rows" else self._files.schema
+
+    @property
+    def key(self) -> tuple[str, ...]:
+        """The columns that should identify a sample."""
+        return self.data.key if self.unit == "rows" else (PATH,)
+
+    @property
+    def splits(self) -> dict[str, SampleTable]:
+        """The splits, unless one has been selected."""
+        return {} if self.data.split_name else {name: SampleTable(each) for name, each in self.data.splits.items()}
+
+    def label(self, given: str | None = None) -> str:
+        """Return the column of the classes; empty if there is none. Raises `ContentError`."""
+        if given:
+            self.require([given])
+        named = {name.lower(): name for name in self.schema.names}
+        return given or next((named[name] for name in LABEL_COLUMNS if name in named), "")
+
+    def content(self, label: str = "") -> list[str]:
+        """Return the columns that make two samples copies of each other: not keys, labels, splits or annotations."""
+        if self.unit == "files":
+            return [DIGEST]
+        own: list[str] = self.data._base.schema.names
+        values = [name for name in own if name not in self.key]
+        inputs = [name for name in values if name != label and name.lower() not in (*LABEL_COLUMNS, SPLIT_COLUMNS[0])]
+        return inputs or own
+
+    def require(self, columns: Iterable[str]) -> None:
+        """Raise `ContentError` if a column is missing."""
+        if missing := [name for name in columns if name not in self.schema.names]:
+            raise ContentError(f"{self.data.name} has no column {missing[0]!r}; it has {', '.join(self.schema.names)}")
+
+    def batches(self, columns: Sequence[str] | None = None) -> Iterator[Any]:
+        """Yield the samples in a fixed order."""
+        if self.unit == "files":
+            yield from self._files.select(columns or self.schema.names).to_batches(BATCH_ROWS)
+            return
+        for section in self._sections:
+            yield from section.batches(columns, rows=BATCH_ROWS)
+
+    def take(self, positions: Iterable[int]) -> dict[int, dict[str, str | None]]:
+        """Return some samples as text, reading no further than the last of them."""
+        wanted, found, start = sorted(set(positions), reverse=True), {}, 0
+        for batch in self.batches() if wanted else ():
+            while wanted and wanted[-1] < start + len(batch):
+                row = batch.slice(wanted[-1] - start, 1)
+                found[wanted.pop()] = {name: _text(row.column(name)) for name in row.schema.names}
+            if not wanted:
+                break
+            start += len(batch)
+        return found
+
+
+def _describe_files(data: Data) -> Any:
+    samples = data.by_file()
+    table, files = samples.describe(), [samples.file(index) for index in range(len(samples))]
+    table = table.select([PATH, *(name for name in table.column_names if name != PATH)])
+    types = [posixpath.splitext(file.name)[1].lower() for file in files]
+    table = table.append_column("file type", pa.array(types, pa.string()))
+    table = table.append_column("file size", pa.array([file.size for file in files], pa.int64()))
+    return table.append_column(DIGEST, pa.array([file.digest for file in files], pa.string()))
+
+
+def _text(cell: Any) -> str | None:
+    try:
+        value = cell[0].as_py()
+    except (ValueError, OverflowError):  # Python's times have no nanoseconds, and end with the year 9999
+        value = cell.cast(pa.string())[0].as_py()
+    if isinstance(value, bytes):
+        return f"({len(value):,} bytes)"
+    return None if value is None else shorten(str(value))

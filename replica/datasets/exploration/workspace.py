@@ -1,0 +1,132 @@
+"""A temporary DuckDB database with a memory limit, into which samples are streamed.
+
+No name or value of the data ever becomes part of a query: columns are renamed ``c0``, ``c1`` and so on.
+"""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any, Final
+
+import duckdb
+import numpy as np
+import pyarrow as pa
+
+from replica.datasets.content import ContentError
+from replica.datasets.exploration.sample_table import SampleTable
+
+MEMORY_LIMIT: Final = "400MB"
+THREADS: Final = 2
+"""Each thread needs buffers of its own within the limit."""
+
+
+class Workspace:
+    """The tables of one profile or diff."""
+
+    def __init__(self, connection: Any) -> None:
+        self._connection = connection
+
+    def load(self, table: str, samples: SampleTable, columns: Sequence[str], expressions: Sequence[str]) -> int:
+        """Append expressions of ``position`` and of the columns to a table, which is created. Return the row count."""
+        select = f"SELECT {', '.join(expressions)} FROM batch"
+        distinct, count = list(dict.fromkeys(columns)), 0
+
+        def execute(statement: str, batch: Any) -> None:
+            arrays = {f"c{number}": _supported(batch.column(name)) for number, name in enumerate(columns)}
+            self._connection.register("batch", pa.table({"position": count + np.arange(len(batch)), **arrays}))
+            self._connection.execute(f"{statement} {select}")
+            self._connection.unregister("batch")
+
+        execute(f"CREATE TABLE IF NOT EXISTS {table} AS", samples.schema.empty_table())
+        for chunk in _coalesced(samples.batches(distinct)):
+            execute(f"INSERT INTO {table}", chunk)
+            count += len(chunk)
+        return count
+
+    def rows(self, query: str, *parameters: Any) -> list[tuple[Any, ...]]:
+        """Run a query."""
+        return list(self._connection.execute(query, parameters).fetchall())
+
+    def row(self, query: str, *parameters: Any) -> tuple[Any, ...]:
+        """Run a query that returns one row."""
+        return self.rows(query, *parameters)[0]
+
+
+@contextmanager
+def open_workspace() -> Iterator[Workspace]:
+    """Create a workspace in the temporary directory. Errors of the database become `ContentError`."""
+    with tempfile.TemporaryDirectory(prefix="synod-data-") as directory:
+        config: dict[str, Any] = {
+            "memory_limit": MEMORY_LIMIT,
+            "threads": THREADS,
+            "preserve_insertion_order": False,
+            "autoinstall_known_extensions": False,
+        }
+        try:
+            with duckdb.connect(os.path.join(directory, "samples.duckdb"), config=config) as connection:
+                connection.execute("SET enable_progress_bar = false")
+                yield Workspace(connection)
+        except (duckdb.Error, pa.ArrowException) as error:
+            raise ContentError(
+                f"the samples cannot be analysed ({str(error).splitlines()[0]}). If {tempfile.gettempdir()} is full, "
+                "name another directory in TMPDIR"
+            ) from error
+
+
+def hashed(expression: str, kind: Any) -> str:
+    """Return the SQL for a 64-bit hash of a value of an Arrow type."""
+    return f"hash({expression}::VARCHAR)" if pa.types.is_nested(plain_type(kind)) else f"hash({expression})"
+
+
+def comparable(expression: str, one: Any, other: Any) -> str:
+    """Return the SQL that converts a column, whose type differs between two versions, to a type for both."""
+    kinds = plain_type(one), plain_type(other)
+    if kinds[0] == kinds[1]:
+        return f"{expression}::VARCHAR" if pa.types.is_nested(kinds[0]) else expression
+    if all(map(pa.types.is_integer, kinds)):
+        return f"{expression}::HUGEINT"
+    if all(map(is_number, kinds)):
+        return f"{expression}::DOUBLE"
+    if all(pa.types.is_timestamp(kind) or pa.types.is_date(kind) for kind in kinds):
+        return f"{expression}::TIMESTAMP"
+    return f"{expression}::VARCHAR"
+
+
+def is_number(kind: Any) -> bool:
+    """Return True for Arrow's integers, floats and decimals."""
+    return bool(pa.types.is_integer(kind) or pa.types.is_floating(kind) or pa.types.is_decimal(kind))
+
+
+def plain_type(kind: Any) -> Any:
+    """Return the Arrow type as which DuckDB receives a column."""
+    if isinstance(kind, pa.BaseExtensionType):
+        return plain_type(kind.storage_type)
+    if pa.types.is_dictionary(kind):
+        return plain_type(kind.value_type)
+    if pa.types.is_timestamp(kind):
+        return pa.timestamp(kind.unit)  # in UTC
+    if pa.types.is_null(kind) or pa.types.is_large_string(kind) or pa.types.is_string_view(kind):
+        return pa.string()
+    if pa.types.is_list(kind) or pa.types.is_large_list(kind) or pa.types.is_fixed_size_list(kind):
+        return pa.list_(plain_type(kind.value_type))
+    return pa.float64() if pa.types.is_float16(kind) or pa.types.is_decimal256(kind) else kind
+
+
+def _supported(column: Any) -> Any:
+    return column if (kind := plain_type(column.type)) == column.type else column.cast(kind)
+
+
+def _coalesced(batches: Iterator[Any], bytes_min: int = 16 << 20) -> Iterator[Any]:
+    """Yield batches as tables of some size, because each statement is a transaction."""
+    held: list[Any] = []
+    size = 0
+    for batch in batches:
+        held.append(batch)
+        if (size := size + batch.nbytes) >= bytes_min:
+            yield pa.Table.from_batches(held)
+            held, size = [], 0
+    if held:
+        yield pa.Table.from_batches(held)

@@ -1,0 +1,114 @@
+"""Profiles and diffs agree with direct computations, for tables, directories and packages."""
+
+import datetime
+import decimal
+import random
+from collections import Counter
+
+import numpy as np
+import pyarrow as pa
+import pytest
+
+from replica.datasets.content import ContentError, WrongKey
+from replica.datasets.exploration import Overlap, Profile, SampleChange, diff, lineage, profile, record
+
+
+@pytest.fixture
+def version(md):
+    return lambda data, **arguments: md.open(md.publish(md.draft("dataset", "t", data=data, **arguments)))
+
+
+def test_a_profile_agrees_with_numpy(version):
+    rng = np.random.default_rng(0)
+    x, n, words = rng.normal(size=500), rng.integers(5, 50, 500), rng.choice(["a", "b", " ", ""], 500)
+    table = {'x"; --': [*x[:-3], None, np.nan, np.inf], "n": n, "Label": words.tolist()}
+    found = profile(version(table))
+    floats, integers, texts = found.columns
+    assert (found.count, floats.name, floats.missing, floats.distinct) == (500, 'x"; --', 2, 498)
+    assert (floats.mean, floats.deviation) == pytest.approx((x[:-3].mean(), x[:-3].std(ddof=1)))
+    assert floats.quartiles == pytest.approx(np.quantile(x[:-3], [0.25, 0.5, 0.75]))
+    assert [count for *_, count in floats.histogram] == np.histogram(x[:-3], 20)[0].tolist()
+    assert all(count == ((low <= n) & (n <= high)).sum() for low, high, count in integers.histogram)
+    assert sum(count for *_, count in integers.histogram) == 500
+    counts = Counter(word.strip() or "(missing)" for word in words)
+    assert found.classes == {"": counts}
+    assert (texts.missing, dict(texts.frequent)) == (counts.pop("(missing)"), counts)
+
+
+def test_every_arrow_type_is_profiled_and_compared(version):
+    def table(n):
+        moment = datetime.datetime(2024, 1, n, tzinfo=datetime.UTC)
+        values = [[n, 2], {"a": n}, b"\xff" * n, "x" * 500 + str(n), moment, moment.date(), n == 1, 1e300 * n]
+        values += [decimal.Decimal(n) / 4, datetime.timedelta(n), datetime.time(n), 2**62 + n]
+        columns = {f"c{k}": pa.array([each, None]) for k, each in enumerate(values)}
+        columns["category"] = pa.array([str(n), None]).dictionary_encode()
+        columns["half"] = pa.array(np.array([n, np.nan], "f2"))
+        columns["nanoseconds"] = pa.array([n, None], pa.timestamp("ns"))
+        return version(pa.table({"id": [1, 2], "null": pa.nulls(2), **columns}), key="id")
+
+    first = table(1)
+    assert {(each.missing, each.distinct) for each in profile(first).columns[2:]} == {(1, 1)}
+    assert diff(first, table(2)).changed_by_column == dict.fromkeys(first.schema.names[2:], 1)
+    assert profile(version(pa.table({"a": pa.array([], "int64")}))).count == 0
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_a_diff_agrees_with_sets(version, seed):
+    rng = random.Random(seed)
+    old, new = ({n: (rng.choice("ab"), rng.choice([1, 2, None])) for n in rng.sample(range(60), 40)} for _ in "12")
+
+    def table(rows):
+        return {"id": list(rows), "s": [s for s, _ in rows.values()], "n": [n for _, n in rows.values()]}
+
+    found = diff(version(table(old), key="id"), version(table(new)), examples=99)
+    changed = [n for n in new if old.get(n, new[n]) != new[n]]
+    assert (found.added, found.removed, found.changed) == (len(new.keys() - old), len(old.keys() - new), len(changed))
+    assert found.changed_by_column == {
+        name: sum(old[n][k] != new[n][k] for n in changed) for k, name in enumerate("sn")
+    }
+    assert [int(each.after["id"]) for each in found.examples if each.before and each.after] == changed
+    keyless = diff(*(version({name: table(rows)[name] for name in "sn"}) for rows in (old, new)))
+    gained = (Counter(new.values()) - Counter(old.values())).total()
+    assert (keyless.key, keyless.added, keyless.removed, keyless.unchanged) == ((), gained, gained, 40 - gained)
+
+
+def test_a_change_of_type_alone_changes_no_row(version):
+    before, after = version({"id": [1, 2], "n": [1, 2], "old": [0, 0]}), version({"id": ["2", "1"], "n": [2.5, 1.0]})
+    found = diff(before, after, key="id")
+    assert found.examples == (SampleChange({"id": "2", "n": "2"}, {"id": "2", "n": "2.5"}),)
+    assert (found.columns_removed, found.columns_retyped["n"]) == ({"old": "int64"}, ("int64", "double"))
+    with pytest.raises(WrongKey, match="same old"):
+        diff(before, before, key="old")
+    with pytest.raises(ContentError, match="no column 'old'"):
+        diff(before, after, key="old")
+
+
+def test_directories_are_compared_by_digest_and_leaks_are_counted(directory, version):
+    files = {"train/cat/1.png": "1", "train/dog/2.png": "2", "train/dog/3.png": "3", "test/cat/4.png": "4"}
+    before = directory(files)
+    after = directory({**files, "train/dog/3.png": "x", "test/cat/5.png": "1", "README.md": "r"})
+    found = profile(after)
+    assert (found.unit, found.count, found.duplicates, found.shared) == ("files", 5, 1, (Overlap("train", "test", 1),))
+    assert found.classes == {"": {"cat": 3, "dog": 2}, "train": {"dog": 2, "cat": 1}, "test": {"cat": 2}}
+    changes = diff(before, after)
+    assert (changes.added, changes.changed, changes.files) == (1, 1, {"added": 2, "removed": 0, "changed": 1})
+    assert (changes.shared_before, changes.moved) == ((), (Overlap("train", "test", 1),))
+    with pytest.raises(ContentError, match="cannot be compared"):
+        diff(before, version({"a": [1]}))
+
+
+def test_splits_of_a_table_share_rows_that_differ_only_in_key_or_label(md, directory, version):
+    data = directory({"train.csv": "text,label\nx,1\ny,0\n", "test.csv": "text,label\nx,0\nz,1\n"})
+    assert (profile(data).count, profile(data).shared) == (4, (Overlap("train", "test", 1),))
+    assert profile(data.split("test")).count == 2
+    rows = version({"id": [1, 2, 3], "text": ["x", "y", "x"]}, key="id").artifact
+    split = md.publish(md.draft("split", "s", of=[rows], data={"id": [1, 2, 3], "part": ["a", "a", "b"]}))
+    assert profile(md.open(md.package("p", [rows, split]))).shared == (Overlap("a", "b", 1),)
+
+
+def test_a_recorded_profile_reads_back_and_a_large_one_is_abridged(md, version, monkeypatch):
+    found = profile(version({"a": list(range(99)), "b": list(range(99))}))
+    assert lineage.recorded(record(md, found), Profile) == found
+    monkeypatch.setattr(lineage, "BYTES_MAX", 600)
+    note = record(md, found)
+    assert (note.custom["abridged"], lineage.recorded(note, Profile).columns[0].histogram) == (True, ())
