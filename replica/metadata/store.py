@@ -7,12 +7,16 @@ from typing import TYPE_CHECKING, Any, overload
 
 from replica.client import AsyncStore
 from replica.kv.operations import Simple
+from replica.metadata.assets.aliases import AliasStore
 from replica.metadata.assets.contents import ContentStore
+from replica.metadata.assets.references import Resolver
 from replica.metadata.assets.versions import AssetStore
 from replica.metadata.backend import Backend
 from replica.metadata.bulk_load import Load
 from replica.metadata.delegation import delegate, facade
-from replica.metadata.lifecycle.resume import ResumedRun, require_fence, resume_run
+from replica.metadata.lifecycle.resume import ResumedRun, resume_run
+from replica.metadata.lifecycle.states import require_fence
+from replica.metadata.lifecycle.stored_runs import StoredRuns
 from replica.metadata.maintenance import FileMaintenance
 from replica.metadata.metrics.points import PointStore
 from replica.metadata.metrics.summaries import SummaryStore
@@ -63,12 +67,13 @@ class AsyncMetadata:
         self.store, self.keys = store, db.keys
         self._puts = _Puts(backend.writer.put_object, backend.writer.put_edge)
         self._deleter = backend.deleter
-        self._contents = ContentStore(db, reader, backend.assets, backend.files.identity)
+        self._contents = ContentStore(db, reader, backend.writer, backend.assets, backend.resolver)
         self._changes = ChangeReader(db, types, reader)
         self._maintenance = FileMaintenance(backend)
         self._upgrader = Upgrader(backend)
         self._audit = AuditLog(db)
-        self._runs = RunManager(backend, self._deleter)
+        self._runs = RunManager(backend)
+        self._stored_runs = StoredRuns(backend)
         self._indexes = IndexSelector(db)
         candidates = CandidateScanner(db, types, reader, summaries=summaries, tags=tags, indexes=self._indexes)
         pages = PageScanner(db, self._indexes, candidates)
@@ -127,10 +132,10 @@ class AsyncMetadata:
     package = delegate("backend.assets", AssetStore.package)
     archive = delegate("backend.assets", AssetStore.archive)
     unarchive = delegate("backend.assets", AssetStore.unarchive)
-    alias = delegate("backend.assets", AssetStore.alias)
-    aliases = delegate("backend.assets", AssetStore.aliases)
-    resolve = delegate("backend.assets", AssetStore.resolve)
-    lookup = delegate("backend.assets", AssetStore.lookup)
+    alias = delegate("backend.aliases", AliasStore.alias)
+    aliases = delegate("backend.aliases", AliasStore.aliases)
+    resolve = delegate("backend.resolver", Resolver.resolve)
+    lookup = delegate("backend.resolver", Resolver.lookup)
     assets = delegate("backend.assets", AssetStore.assets)
     asset = delegate("backend.assets", AssetStore.asset)
     versions = delegate("backend.assets", AssetStore.versions)
@@ -139,13 +144,13 @@ class AsyncMetadata:
     # Runs and metrics
     execution = delegate("_runs", RunManager.execution)
     resume = delegate("_runs", RunManager.resume)
-    cancel = delegate("_runs", RunManager.cancel)
-    reap = delegate("_runs", RunManager.reap)
-    child_runs = delegate("_runs", RunManager.child_runs)
-    parent_run = delegate("_runs", RunManager.parent_run)
-    params = delegate("_runs", RunManager.params)
+    cancel = delegate("_stored_runs", StoredRuns.cancel)
+    reap = delegate("_stored_runs", StoredRuns.reap)
+    child_runs = delegate("_stored_runs", StoredRuns.child_runs)
+    parent_run = delegate("_stored_runs", StoredRuns.parent_run)
+    params = delegate("_stored_runs", StoredRuns.params)
     log_params = delegate("_runs", RunManager.log_params)
-    files = delegate("_runs", RunManager.files)
+    files = delegate("_stored_runs", StoredRuns.files)
     log_metrics = delegate("backend.points", PointStore.log_metrics)
     metric = delegate("backend.points", PointStore.metric)
     metric_names = delegate("backend.points", PointStore.metric_names)

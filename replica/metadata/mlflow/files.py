@@ -10,8 +10,7 @@ import msgspec
 from replica.client import Compare, Delete
 from replica.client.errors import Overloaded
 from replica.metadata.errors import NotFound, WrongState
-from replica.metadata.identifiers import padded_native_id
-from replica.metadata.mlflow.mapping import MODEL_PREFIX
+from replica.metadata.identifiers import MODEL_PREFIX, padded_native_id
 from replica.metadata.model import FILE_TYPE, LIVE, Artifact, now_ms
 from replica.metadata.objects.file_registry import Registration
 from replica.metadata.objects.writer import updated_object
@@ -21,14 +20,12 @@ from replica.metadata.storage.file_paths import PARENTS, STORES, enclosing_paths
 from replica.metadata.storage.keys import LAYOUT_3
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.store import AsyncMetadata
-from replica.metadata.tracking.records import LoggedFile
-from replica.metadata.tracking.registry import register_file
 
 
 async def require_write_access(metadata: AsyncMetadata) -> int:
     """Return the newest revision, or raise `PermissionDenied` unless the connection's token may write metadata."""
-    # Replicas authorize both branches of a transaction. This key is never written.
-    key = metadata.keys.layout + b"?"
+    # Replicas authorize both branches of a transaction.
+    key = metadata.keys.unwritten
     return (await metadata.store.transaction([Compare(key, "exists", "=", 1)], [Delete(key)])).revision
 
 
@@ -40,13 +37,13 @@ async def begin_upload(metadata: AsyncMetadata, uri: str) -> tuple[bool, int]:
     backend, keys, path = metadata.backend, metadata.keys, parse_path(uri)
     if path is None or path.kind != "mlflow" or not path.inner:
         return False, await require_write_access(metadata)
-    native_id, key = padded_native_id(path.name), backend.files.registration_key(path)
+    native_id, key = padded_native_id(path.name), backend.keys.registration(path)
     external_id = MODEL_PREFIX + path.name if path.name.startswith("m-") else path.name
     owner_key = keys.external(external_id) if native_id is None else keys.object(native_id)
 
     async def build(txn: TransactionBuilder) -> bool:
         await backend.files.require_available(txn, uri)
-        txn.delete(backend.files.release_key(path))
+        txn.delete(backend.keys.release(path))
         if (owner := await txn.peek(owner_key)) is None:
             return False
         if (earlier := await txn.get(key)) is not None:
@@ -63,11 +60,13 @@ async def begin_upload(metadata: AsyncMetadata, uri: str) -> tuple[bool, int]:
 async def read_deleted(metadata: AsyncMetadata, uri: str, revision: int) -> Callable[[str], bool]:
     """Return a test of whether a name below a URI was deleted, although its file may not have been removed yet."""
     db, keys, path = metadata.backend.db, metadata.keys, parse_path(uri)
-    if path is None or not (releases := await db.read_prefix(keys.releases + path.group, revision)):
+    if path is None:
         return lambda _: False
-    registrations, references, parents = await db.fetch_prefixes(
-        [keys.registrations + path.group, keys.references + path.group, keys.references + PARENTS], revision
-    )
+    registered, released, referenced = keys.file_records_of(path.group)
+    if not (releases := await db.read_prefix(released, revision)):
+        return lambda _: False
+    prefixes = [registered, referenced, keys.references_of(PARENTS)]
+    registrations, references, parents = await db.fetch_prefixes(prefixes, revision)
     group = FileGroup(path.group, registrations, releases)
     group.references.update(item.value.decode() for item in references)
     directories = {item.value.decode() for item in parents}
@@ -89,16 +88,15 @@ async def record_upload(
     """Record a file as an output of a run. Uploading the same name again updates the same artifact."""
     backend = metadata.backend
     external_id = upload_id(run, name, uri)
-    record = LoggedFile(name, external_id, uri=uri, digest=digest)
 
     async def build(txn: TransactionBuilder) -> None:
         await backend.files.require_available(txn, uri)
         if registered and (path := parse_path(uri)):
             removed = Overloaded(f"{name} was deleted while it was uploaded")  # clients repeat the upload on this
-            await txn.require_present(backend.files.registration_key(path), lambda: removed)
-            txn.delete(backend.files.release_key(path))
+            await txn.require_present(backend.keys.registration(path), lambda: removed)
+            txn.delete(backend.keys.release(path))
         if (external := await txn.get(backend.keys.external(external_id))) is None:
-            await register_file(backend, txn, run, record)
+            await backend.models.write_output(txn, run, name, None, uri=uri, digest=digest, external_id=external_id)
             return
         before = await backend.writer.read_for_update(txn, int(external.value))
         if not isinstance(before, Artifact) or before.state != LIVE:

@@ -9,19 +9,19 @@ import msgspec
 
 from replica.metadata.backend import Backend
 from replica.metadata.errors import UnknownType
+from replica.metadata.identifiers import mlflow_experiment_id
 from replica.metadata.mlflow.entities import Metric
 from replica.metadata.mlflow.errors import invalid
 from replica.metadata.mlflow.experiments import ExperimentStore
 from replica.metadata.mlflow.filters import LISTS, NUMERIC, TEXT, Condition, Grammar, compile_condition, parse_filter
-from replica.metadata.mlflow.mapping import experiment_id_of
 from replica.metadata.mlflow.models.entities import DatasetFilter, LoggedModel, LoggedModelInfo, ModelOrder, ModelStatus
 from replica.metadata.mlflow.models.logged import LoggedModelStore
 from replica.metadata.mlflow.models.mapping import to_logged_info
 from replica.metadata.mlflow.paging import SortKey, paginate, validate_max_results
-from replica.metadata.model import LOGGED_MODEL_TYPE, SERIAL_BITS, Artifact, is_deleted
+from replica.metadata.model import LOGGED_MODEL_TYPE, Artifact, is_deleted
 from replica.metadata.objects.params import read_params
 from replica.metadata.objects.tags import decode_tag
-from replica.metadata.storage.keys import EdgeCode, hexadecimal, trailing_id
+from replica.metadata.storage.keys import EdgeCode, trailing_id, type_range
 
 PAGE_MODELS: Final = 50
 
@@ -115,11 +115,10 @@ class LoggedModelSearch:
         rows: dict[int, _Row] = {}
         for experiment in [each for each in experiments if each is not None and not is_deleted(each)]:
             members = self._db.keys.edges_of(experiment.id, EdgeCode.MEMBERS)
-            first, last = (members + hexadecimal(each << SERIAL_BITS) for each in (number, number + 1))
-            async for page in self._db.scan(first, last, revision, keys_only=True):
+            async for page in self._db.scan(*type_range(members, number), revision, keys_only=True):
                 for each in await self._backend.reader.read_stored([trailing_id(item.key) for item in page], revision):
                     if isinstance(each, Artifact) and not is_deleted(each):
-                        rows[each.id] = _Row(each, to_logged_info(each, {}, experiment_id_of(experiment)))
+                        rows[each.id] = _Row(each, to_logged_info(each, {}, mlflow_experiment_id(experiment)))
         return list(rows.values())
 
     async def _values(self, rows: Sequence[_Row], condition: Condition, revision: int) -> list[Any]:

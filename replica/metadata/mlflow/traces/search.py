@@ -6,10 +6,10 @@ import asyncio
 from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import Final
 
+from replica.metadata.identifiers import mlflow_experiment_id
 from replica.metadata.mlflow.errors import invalid
 from replica.metadata.mlflow.experiments import ExperimentStore
 from replica.metadata.mlflow.filters import ATTRIBUTE, Order, parse_filter
-from replica.metadata.mlflow.mapping import experiment_id_of
 from replica.metadata.mlflow.paging import (
     SortKey,
     decode_token,
@@ -28,16 +28,10 @@ from replica.metadata.mlflow.traces.query import (
     parse_orders,
 )
 from replica.metadata.mlflow.validation import validate_count
+from replica.metadata.storage.trace_keys import TIME_MS_MAX, position
 from replica.metadata.traces.files import merge_spans
 from replica.metadata.traces.model import SESSION, SIZE_STATS, Span, TraceRecord, parse_json
-from replica.metadata.traces.records import (
-    OVERFLOW,
-    PAGE_RECORDS,
-    SESSION_ASSESSED,
-    TIME_MS_MAX,
-    duration_rank,
-    position,
-)
+from replica.metadata.traces.records import OVERFLOW, PAGE_RECORDS, SESSION_ASSESSED
 from replica.metadata.traces.store import TraceStore, map_concurrently, split_by_size
 
 PAGE_TRACES_MAX: Final = 500
@@ -63,7 +57,7 @@ class TraceSearch:
         """Return the traces that exist, each with MLflow's id of its experiment."""
         records, revision = await self._table.read(trace_ids)
         found = await self._experiments.among([record.experiment for record in records], revision)
-        return [(experiment_id_of(found[each.experiment]), each) for each in records if each.experiment in found]
+        return [(mlflow_experiment_id(found[each.experiment]), each) for each in records if each.experiment in found]
 
     async def spans(self, record: TraceRecord) -> list[Span]:
         """Return a trace's spans. If OTLP has not brought them all, the client may have uploaded them as a file."""
@@ -84,7 +78,7 @@ class TraceSearch:
         located = dict(pair for pair, item in zip(known, items, strict=False) if item is not None)
         unknown = sorted(set(experiment_ids).difference(located.values()))
         for found in filter(None, await map_concurrently(lambda each: self._experiments.find(each, revision), unknown)):
-            located[found.id] = experiment_id_of(found)
+            located[found.id] = mlflow_experiment_id(found)
             self._native_ids[located[found.id]] = found.id
         return located, revision
 
@@ -138,11 +132,10 @@ class TraceSearch:
         self, experiments: Mapping[int, str], revision: int, count: int, token: str | None
     ) -> list[TraceRecord]:
         """Return more than ``count`` traces of each experiment from its index of durations, if it has so many."""
+        first = None
         match decode_token(token, len(LONGEST_FIRST)) if token else None:
             case [int() | None as duration_ms, int(time_ms), str(trace_id)]:
-                first = duration_rank(duration_ms) + position(time_ms, trace_id)
-            case _:
-                first = b""
+                first = duration_ms, position(time_ms, trace_id)
         scans = [self._table.scan_longest(experiment, first, revision, count + 2) for experiment in experiments]
         pages = await map_concurrently(lambda scan: anext(scan, list[TraceRecord]()), scans)
         return [record for page in pages for record in page]
