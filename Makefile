@@ -54,7 +54,7 @@ test test-heavy: $(VENV)/.stamp-dev
 		-m "$(if $(filter test,$@),not heavy,heavy) and not slow and not peers and not emulator and not docker" $(PYTEST_ARGS)
 
 .PHONY: peers
-peers: $(VENV)/.stamp-dev $(VENV)/.stamp-peers ## install etcd, Kubernetes, MLflow, an S3 server and a browser into .peers (PEERS_ARGS=--help)
+peers: $(VENV)/.stamp-dev $(VENV)/.stamp-peers ## install etcd, Kubernetes, MLflow, PyTorch, an S3 server and a browser into .peers (PEERS_ARGS=--help)
 	@$(BIN)/python scripts/install_peers.py $(PEERS_ARGS)
 
 .PHONY: test-peers

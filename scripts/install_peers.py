@@ -91,6 +91,12 @@ def install_from_pypi(directory: Path, packages: Sequence[str]) -> None:
     run(directory / "bin/python", "-m", "pip", "install", "--quiet", "--no-compile", *packages)
 
 
+def install_pytorch(directory: Path, packages: Sequence[str]) -> None:
+    """Take Python and PyTorch from conda-forge, whose build has no CUDA libraries, and the rest from PyPI."""
+    install_from_conda_forge(directory, packages[:3])
+    run(directory / "bin/python", "-m", "pip", "install", "--quiet", "--no-compile", *packages[3:])
+
+
 def install_etcd(directory: Path, packages: Sequence[str]) -> None:
     """Unpack etcd from another release of this distribution, without root and without changing the system's apt."""
     version = packages[0].partition("==")[2]
@@ -189,6 +195,14 @@ PEERS = {
     "mlflow": Peer(
         install_from_pypi,
         ("mlflow==3.19.0", "scikit-learn", "matplotlib", "psycopg[binary]", "opentelemetry-exporter-otlp-proto-http"),
+    ),
+    # Its tests also import this interpreter's packages, so it has the same version.
+    "pytorch": Peer(
+        install_pytorch,
+        (
+            *(f"python={sys.version_info.major}.{sys.version_info.minor}", "pytorch-cpu==2.13.0", "torchvision"),
+            *("transformers==5.27.1", "timm==1.0.32", "onnx==1.24.0", "onnxruntime==1.32.0"),
+        ),
     ),
     # Not pinned: a distribution withdraws each build of its browser with the next security update.
     "browser": Peer(install_browser, ("chromium", "chromium-driver"), ("chromium", "chromedriver")),

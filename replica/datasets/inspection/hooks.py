@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import copy
 import functools
 import inspect
@@ -14,6 +15,7 @@ import numpy as np
 from replica.datasets.inspection.errors import InspectionError, UnknownLayer, WrongShape
 from replica.datasets.inspection.layers import import_library, resolve
 from replica.datasets.inspection.records import Array
+from replica.datasets.inspection.unit_axes import Units, assume_axis, tracing, units_of
 
 Behaviour: TypeAlias = Literal["activation", "gradient", "saliency", "gradient x activation"]
 Target: TypeAlias = int | Callable[[Any], Any] | None
@@ -21,30 +23,47 @@ Target: TypeAlias = int | Callable[[Any], Any] | None
 Visit: TypeAlias = Callable[[str, int, Any], Any]
 """Receives a layer's name, the number of the call from 1, and its output; returns a replacement or None."""
 
+RealPositions: TypeAlias = Callable[[int], Array | None]
+"""Given the width of a batch, returns which positions of each record are not padding; None if that is unknown."""
+
+
+class BatchTarget(Exception):
+    """The target is one number for several records, such as their mean loss, so they must be run one by one."""
+
 
 class HookedModule:
     """A module and the layers to inspect. A layer that runs several times becomes ``name#1``, ``name#2``, and so on."""
 
-    def __init__(self, module: Any, layers: Iterable[str] | Mapping[str, str]) -> None:
+    def __init__(
+        self, module: Any, layers: Iterable[str] | Mapping[str, str], unit_axis: int | Mapping[str, int] | None = None
+    ) -> None:
         self._torch = import_library("torch", "PyTorch")
         self._module = module
         modules = dict(module.named_modules(remove_duplicate=False))
         self.layers = resolve(layers, modules, type(module).__name__)
         self._hooked = {layer: modules[name] for layer, name in self.layers.items()}
+        given = unit_axis if isinstance(unit_axis, Mapping) else dict.fromkeys(self.layers, unit_axis)
+        if unknown := [layer for layer in given if layer not in self.layers]:
+            raise UnknownLayer(f"unit_axis names {unknown}, and the layers are {list(self.layers)}", list(self.layers))
+        self._given_axes = {layer: axis for layer, axis in given.items() if axis is not None}
+        self._traced: dict[tuple[str, int], Units | None] = {}
+        """The units of each call of each layer, from the first forward pass."""
 
     def activations(self, model_input: Any) -> dict[str, Array]:
         """Return the output of each layer, with the units last."""
         seen: dict[tuple[str, int], Array] = {}
 
         def visit(layer: str, call: int, output: Any) -> None:
-            seen[layer, call] = self._array(layer, output, _tensor(output))
+            seen[layer, call] = self._array(layer, call, output, _tensor(output))
 
         with self._torch.no_grad():
             self._run(model_input, visit)
         return _by_name(seen)
 
-    def gradients(self, model_input: Any, behaviour: Behaviour, target: Target) -> dict[str, Array]:
-        """Return the gradient of the target with respect to the output of each layer."""
+    def gradients(
+        self, model_input: Any, behaviour: Behaviour, target: Target, records: int, real: RealPositions
+    ) -> dict[str, Array]:
+        """Return the gradient of the target with respect to the output of each layer. Raises `BatchTarget`."""
         seen: dict[tuple[str, int], tuple[Any, Any]] = {}
 
         def visit(layer: str, call: int, output: Any) -> Any:
@@ -56,9 +75,14 @@ class HookedModule:
 
         # cuDNN has no backward pass for recurrent layers in evaluation mode.
         with self._torch.enable_grad(), self._torch.backends.cudnn.flags(enabled=False):
-            objective = _objective(self._run(model_input, visit), target)
+            result = self._run(model_input, visit)
+            objective = _objective(result, target, real)
             if not getattr(objective, "requires_grad", False):
                 raise InspectionError("the target is not differentiable: compute it with PyTorch from the output")
+            if objective.numel() == 1 < records:
+                raise BatchTarget
+            if callable(target):
+                self._refuse_padding(result, objective, real)
             tensors = [tensor for _, tensor in seen.values()]
             gradients = self._torch.autograd.grad(objective.sum(), tensors, allow_unused=True)
         found = {}
@@ -66,8 +90,25 @@ class HookedModule:
             if gradient is None:
                 raise InspectionError(f"the target does not depend on the output of layer {layer!r}")
             values = gradient * tensor if behaviour == "gradient x activation" else gradient
-            found[layer, call] = self._array(layer, output, values.abs() if behaviour == "saliency" else values)
+            found[layer, call] = self._array(layer, call, output, values.abs() if behaviour == "saliency" else values)
         return _by_name(found)
+
+    def _refuse_padding(self, output: Any, objective: Any, real: RealPositions) -> None:
+        """Raise if a record's target is computed only from the output at its padding."""
+        try:
+            scores = _prediction(output)
+        except WrongShape:
+            return
+        if scores.ndim != 3 or not scores.requires_grad or (mask := real(scores.shape[1])) is None or mask.all():
+            return
+        (used,) = self._torch.autograd.grad(objective.sum(), [scores], retain_graph=True, allow_unused=True)
+        if used is None or (read := _numpy(used.abs().amax(dim=2)) > 0).shape != mask.shape:
+            return
+        if (read.any(axis=1) & ~(read & mask).any(axis=1)).any():
+            raise InspectionError(
+                "the target reads the output at the padding: leave target out for the last real token, or let "
+                "encode pad only to the longest record"
+            )
 
     def ablated(self, model_input: Any, name: str, units: Array, values: Array) -> Array:
         """Return the module's output while ``units`` of a layer are held at ``values``."""
@@ -76,7 +117,7 @@ class HookedModule:
             if name not in {layer, f"{layer}#{call}"} or not len(units):
                 return None
             tensor = _tensor(output).clone()
-            axis = 1 if _channels_first(self._hooked[layer], tensor.ndim) else -1
+            axis = self._unit_axis(layer, call, tensor)
             tensor.movedim(axis, -1)[..., units.tolist()] = tensor.new_tensor(values.tolist())
             return _replace(output, tensor)
 
@@ -85,19 +126,25 @@ class HookedModule:
 
     def _run(self, model_input: Any, visit: Visit) -> Any:
         calls = Counter[str]()
+        is_first = not self._traced
 
         def hook(layer: str, _module: Any, _inputs: Any, output: Any) -> Any:
             calls[layer] += 1
+            self._traced.setdefault((layer, calls[layer]), units_of(_tensor(output)))
             return visit(layer, calls[layer], output)
 
         hooks = [inner.register_forward_hook(functools.partial(hook, layer)) for layer, inner in self._hooked.items()]
         training = [inner for inner in self._module.modules() if inner.training]
         try:
             self._module.eval()
-            if isinstance(model_input, Mapping) and _takes_keywords(self._module, model_input):
-                output = self._module(**model_input)
-            else:
-                output = self._module(*model_input) if isinstance(model_input, tuple) else self._module(model_input)
+            with tracing(self._torch) if is_first else contextlib.nullcontext():
+                if isinstance(model_input, Mapping) and _takes_keywords(self._module, model_input):
+                    output = self._module(**model_input)
+                else:
+                    output = self._module(*model_input if isinstance(model_input, tuple) else (model_input,))
+        except BaseException:
+            self._traced = {} if is_first else self._traced
+            raise
         finally:
             for inner in training:
                 inner.training = True
@@ -109,7 +156,7 @@ class HookedModule:
             )
         return output
 
-    def _array(self, layer: str, output: Any, tensor: Any) -> Array:
+    def _array(self, layer: str, call: int, output: Any, tensor: Any) -> Array:
         """Copy a tensor that is laid out as the layer's output, and put the records first and the units last."""
         first = output[0] if type(output) is tuple else output
         if hasattr(first, "batch_sizes"):
@@ -118,12 +165,25 @@ class HookedModule:
         # In a transformer layer, the attention module's ``batch_first`` determines the dimension order.
         if values.ndim == 3 and not getattr(getattr(module, "self_attn", module), "batch_first", True):
             return values.swapaxes(0, 1)
-        return np.moveaxis(values, 1, -1) if _channels_first(module, values.ndim) else values
+        return np.moveaxis(values, self._unit_axis(layer, call, tensor), -1) if values.ndim else values
 
-
-def _channels_first(module: Any, dimensions: int) -> bool:
-    """Return True for the layout of convolutions, and of the norms, activations and pools between them."""
-    return dimensions == 4 or (dimensions == 3 and type(module).__name__.endswith("1d"))
+    def _unit_axis(self, layer: str, call: int, tensor: Any) -> int:
+        shape = tuple(tensor.shape)
+        if (given := self._given_axes.get(layer)) is not None:
+            if not 0 < abs(given) < len(shape):
+                raise WrongShape(f"layer {layer!r} has the shape {shape}, so its unit_axis cannot be {given}")
+            return given
+        if len(shape) <= 2:
+            return -1
+        # Later calls of a recurrent cell or a shared activation were not traced.
+        units = self._traced.get((layer, call)) or self._traced.get((layer, 1))
+        if units is None:
+            return assume_axis(layer, shape, "unit_axis=")
+        if not units.axis or units.axis >= len(shape):
+            raise WrongShape(
+                f"layer {layer!r} has the shape {shape}: which dimension holds its units? State it with unit_axis="
+            )
+        return units.axis
 
 
 def _numpy(tensor: Any) -> Array:
@@ -159,11 +219,14 @@ def _prediction(output: Any) -> Any:
     return output["logits"] if isinstance(output, Mapping) and "logits" in output else _tensor(output)
 
 
-def _objective(output: Any, target: Target) -> Any:
+def _objective(output: Any, target: Target, real: RealPositions) -> Any:
     if callable(target):
         return target(output)
     scores = _prediction(output)
     scores = scores[:, None] if scores.ndim == 1 else scores
+    has_head = not isinstance(output, Mapping) or "last_hidden_state" not in output or "logits" in output
+    if scores.ndim == 3 and has_head and (mask := real(scores.shape[1])) is not None and len(mask) == len(scores):
+        scores = scores[list(range(len(mask))), (mask.shape[1] - 1 - mask[:, ::-1].argmax(axis=1)).tolist()]
     if scores.ndim != 2 or (target is not None and not 0 <= target < scores.shape[1]):
         raise InspectionError(
             f"the model's output has shape {tuple(scores.shape)}, so target={target} selects no score per record: "

@@ -37,6 +37,7 @@ def huggingface_model(
     behaviour: Behaviour = "activation",
     target: Target = None,
     artifact: Any = None,
+    unit_axis: int | None = None,
 ) -> Model:
     """Load a text model from the Hub, or from a directory with the same layout.
 
@@ -52,6 +53,7 @@ def huggingface_model(
         behaviour: See `torch_model`. Gradients require PyTorch.
         target: See `torch_model`.
         artifact: See `Model`.
+        unit_axis: See `torch_model`.
     """
     if backend not in {None, "torch", "onnx"}:
         raise InspectionError(f"backend must be 'torch' or 'onnx', not {backend!r}")
@@ -77,6 +79,7 @@ def huggingface_model(
             target=target,
             name=repository.name,
             artifact=artifact,
+            unit_axis=unit_axis,
         )
     if behaviour != "activation":
         raise InspectionError("ONNX Runtime computes no gradients: use backend='torch'")
@@ -90,7 +93,10 @@ def huggingface_model(
     # The file may carry a truncation from training, which would drop the ends of texts silently.
     source.no_truncation()
     named = _resolve_blocks(wanted, _onnx_blocks(path), repository.name)
-    return onnx_model(path, named, tokenizer=Tokenizer(source, **options), name=repository.name, artifact=artifact)
+    tokenizer, units_first = Tokenizer(source, **options), None if unit_axis is None else unit_axis == 1
+    return onnx_model(
+        path, named, tokenizer=tokenizer, units_first=units_first, name=repository.name, artifact=artifact
+    )
 
 
 @dataclass(frozen=True, slots=True)

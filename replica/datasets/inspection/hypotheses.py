@@ -40,6 +40,16 @@ class Hypotheses:
     kind: Kind = "binary"
     """For a categorical hypothesis, the first name is its own and the others are its classes'."""
     classes: tuple[Any, ...] = ()
+    records: int | None = None
+    """For existing labels, the number of records that they are for."""
+
+    def require_records(self, count: int) -> None:
+        """Raise `WrongShape` if these are the labels of another number of records."""
+        if self.records is not None and self.records != count:
+            raise WrongShape(
+                f"the annotation {self.names[0]!r} has {self.records} records, and the data have "
+                f"{'more' if count > self.records else 'fewer'}: {count}. Give labels for exactly these records"
+            )
 
     def labels(self, block: Block, *, tokenized: bool = False) -> tuple[Array, Grid]:
         """Return rows of labels with a column per name: 0 and 1, or numbers. A categorical's own column is 0.
@@ -128,13 +138,14 @@ def categorical(name: str, labels: Any, classes: Iterable[Any] | None = None, *,
         raise WrongLabels(f"{name!r} has {len(known)} classes; a categorical hypothesis has 2 to {CLASSES_MAX}")
     base = hypothesis(name, labels, key=key) if callable(labels) else _from_labels(name, labels)
     names = (name, *(f"{name}={each}" for each in known))
-    return Hypotheses(names, base.function, base.key and f"{base.key} {known!r}", kind="categorical", classes=known)
+    key = base.key and f"{base.key} {known!r}"
+    return Hypotheses(names, base.function, key, kind="categorical", classes=known, records=base.records)
 
 
 def numeric(name: str, labels: Any, *, key: str | None = None) -> Hypotheses:
     """Create a hypothesis with numeric labels, such as a depth. The arguments are as in `categorical`."""
     base = hypothesis(name, labels, key=key) if callable(labels) else _from_labels(name, labels)
-    return Hypotheses((name,), base.function, base.key and f"{base.key} numeric", kind="numeric")
+    return Hypotheses((name,), base.function, base.key and f"{base.key} numeric", kind="numeric", records=base.records)
 
 
 def hypothesis(name: str, function: Callable[[Any], Any], *, key: str | None = None) -> Hypotheses:
@@ -260,4 +271,4 @@ def _from_labels(name: str, values: Any) -> Hypotheses:
         return [held[place] for place in block.places] if isinstance(held, list) else held[block.places]
 
     content = digest([each.tolist() for each in held] if isinstance(held, list) else held)
-    return Hypotheses((name,), function, f"given {content}")
+    return Hypotheses((name,), function, f"given {content}", records=len(held))

@@ -15,6 +15,7 @@ from __future__ import annotations
 import dataclasses
 import json
 import os
+import re
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeAlias
@@ -26,6 +27,7 @@ from replica.datasets.inspection.cache import ArrayStore, Cache, MemoryStore, Te
 from replica.datasets.inspection.errors import InspectionError, WrongShape
 from replica.datasets.inspection.findings import Findings
 from replica.datasets.inspection.hypotheses import Columns, Hypotheses, as_hypotheses
+from replica.datasets.inspection.images import spatial_grid
 from replica.datasets.inspection.linear_probes import LinearProbe
 from replica.datasets.inspection.measures import MEASURES
 from replica.datasets.inspection.models import Model, as_models
@@ -45,8 +47,8 @@ FIRST_BLOCKS: Final = 2
 NO_UNIT: Final = "none"
 """The unit name of a baseline."""
 
-CACHE_FORMAT: Final = 2
-"""Part of the key of cached activations. Those of format 1 may be misaligned or overwritten, and are not reused."""
+CACHE_FORMAT: Final = 3
+"""Part of the key of cached activations. Those of earlier formats may be misaligned, and are not reused."""
 
 Layers: TypeAlias = dict[str, tuple[Array, Grid]]
 """Activation rows and their grid, by layer."""
@@ -73,7 +75,7 @@ def inspect(
 
     Args:
         models: A `Model`, a function from records to activations, or a sequence or name mapping of these.
-        data: Texts, sequences, an array, or `Records`.
+        data: Texts, sequences, an array, `Records`, the data of a version, or with ``metadata`` its ``NAME@VERSION``.
         hypotheses: `Hypotheses` objects, or functions from records to labels, optionally in a mapping by name.
         measures: ``correlation``, ``difference of means``, ``mutual information``, ``jaccard``, ``logistic l1``,
             ``logistic l2``, ``linear``, or instances of their classes, which take options. The default is
@@ -96,7 +98,13 @@ def inspect(
     """
     if not 0 < confidence < 1 or block_records < 2:
         raise InspectionError("confidence must be between 0 and 1, and block_records at least 2")
+    if isinstance(data, str) and metadata is not None:
+        data = metadata.open(data)
+    elif isinstance(data, str) and re.fullmatch(r"\S+@(latest|[\d.]+)", data):
+        raise InspectionError(f"to read {data}, give its store as metadata=, or pass md.open({data!r})")
     records, given, wanted = Records.of(data), as_models(models), as_hypotheses(hypotheses)
+    for each in wanted:
+        each.require_records(len(records))
     names = [name for each in wanted for name in each.names]
     if not names or len(set(names)) < len(names):
         duplicates = sorted({name for name in names if names.count(name) > 1})
@@ -158,6 +166,13 @@ def _measures(given: Any, columns: Columns) -> list[AnyMeasure]:
     return found
 
 
+def _as_patches(rows: Array, grid: Grid, block: Block) -> tuple[Array, Grid]:
+    """Lay out a vision transformer's tokens as its patches. The class token has no place in a mask, and is left out."""
+    if len(grid) != 1 or (patches := spatial_grid(block.records, grid)) is None:
+        return rows, grid
+    return rows.reshape(len(block), grid[0], -1)[:, -patches[0] * patches[1] :].reshape(-1, rows.shape[1]), patches
+
+
 class _BlockSource:
     """Provides each block's labels and activations, from the cache or by computing them."""
 
@@ -169,6 +184,7 @@ class _BlockSource:
         self._order = (
             f"{inspection.records.version} {len(inspection.records)} {inspection.block_records} {inspection.seed}"
         )
+        self._weights = [cache and model.version and model.weights and model.weights() for model in inspection.models]
 
     def blocks(self) -> Iterator[tuple[Block, list[Layers]]]:
         """Return the blocks, each with the activations of every model."""
@@ -192,7 +208,7 @@ class _BlockSource:
 
     def _activations(self, number: int, model: Model, block: Block) -> Layers:
         if self._cache is not None and model.version is not None:
-            how = f"{model.behaviour} {model.tokenizer and model.tokenizer.key}"
+            how = f"{model.behaviour} {model.tokenizer and model.tokenizer.key} {self._weights[number]}"
             name = f"activations {CACHE_FORMAT} {self._order} {block.number} {model.version} {how}"
             return self._get_or_compute(self._cache, name, lambda: model.activations(block))
         store = self._spool if self._inspection.multi_pass else None
@@ -260,11 +276,13 @@ class _Inspection:
         if block.lengths is not None and not block.lengths.all():
             raise InspectionError("a record is empty: remove empty records from the data")
         labels = [self._standardised(each, *source.labels(each, block)) for each in self.hypotheses]
+        has_masks = any(len(grid) == 2 for _, grid in labels)
         by_grid: dict[tuple[str, Grid], tuple[Array, Array]] = {}
         for model, layers in zip(self.models, activations, strict=True):
             if block.number and set(layers) != {name for owner, name in self.layers if owner == model.name}:
                 raise WrongShape(f"the model {model.name!r} returned different layers for different records")
-            for name, (rows, grid) in layers.items():
+            for name, output in layers.items():
+                rows, grid = _as_patches(*output, block) if has_masks else output
                 key = model.name if grid == (TOKENS,) else "", grid
                 if key not in by_grid:
                     values, lengths = aligned_labels(self.hypotheses, labels, model.tokenizer, grid, block)

@@ -44,5 +44,7 @@ def import_library(module: str, what: str | None = None) -> Any:
     except ImportError as error:
         package = module.partition(".")[0]
         name = extra_of(package)
-        command = install_command(name) if name else install_packages_command([package])
+        command = (
+            install_command(name) if name else install_packages_command(["pillow" if package == "PIL" else package])
+        )
         raise MissingLibrary(f"this model needs {what or module}, which is not installed: {command}") from error

@@ -42,7 +42,10 @@ def run_as_execution(
     metadata.define_type(FINDINGS, properties={"pairs": int, "believed": int, "confidence": float}, index=["believed"])
     inputs = {} if records.artifact is None else {"data": records.artifact}
     inputs |= {f"model {model.name}": model.artifact for model in models if model.artifact is not None}
-    custom = {"models": {model.name: model.version for model in models}}
+    custom = {
+        "models": {model.name: model.version for model in models},
+        "weights": {model.name: model.weights() for model in models if model.weights is not None},
+    }
     properties = {"records_all": len(records), "data": records.version}
     with metadata.execution(
         INSPECTION, inputs=inputs, context=context or (), properties=properties, custom=custom

@@ -12,8 +12,8 @@ A library is imported only when its adapter is called. Adapters move the units t
 from __future__ import annotations
 
 import dataclasses
+import functools
 import hashlib
-import inspect
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -23,12 +23,13 @@ from typing import Any, Final, TypeAlias, get_args
 import numpy as np
 
 from replica.datasets.inspection.alignment import require_symbol_positions, token_rows
+from replica.datasets.inspection.batching import in_groups
 from replica.datasets.inspection.errors import InspectionError, WrongShape
 from replica.datasets.inspection.hooks import Behaviour, HookedModule, Target
-from replica.datasets.inspection.layers import import_library
 from replica.datasets.inspection.onnx_graph import Graph
 from replica.datasets.inspection.records import Array, Block, Grid, digest, rows_of
-from replica.datasets.inspection.tokens import Pool, Tokenizer, Tokens
+from replica.datasets.inspection.tokens import Pool, Tokenizer, Tokens, encode_checked
+from replica.datasets.inspection.torch_runner import TorchRunner, digest_weights
 
 Extract: TypeAlias = Callable[[Any], Any]
 
@@ -50,6 +51,7 @@ class Model:
         pool: combines the pieces of each word; see `Tokenizer`.
         ablate: runs the model with some units overwritten, for `verify`.
         tokenizes: ``extract`` builds its input with `Tokenizer.inputs`, and is called in batches of `BATCH_TOKENS`.
+        weights: returns a digest of the current weights, which is part of the cache key, so training invalidates it.
     """
 
     name: str
@@ -61,6 +63,7 @@ class Model:
     ablate: Ablate | None = None
     tokenizes: bool = False
     behaviour: Behaviour = "activation"
+    weights: Callable[[], str] | None = None
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "tokenizer", Tokenizer.of(self.tokenizer, self.pool))
@@ -162,6 +165,7 @@ def torch_model(
     version: str | None = None,
     name: str | None = None,
     artifact: Any = None,
+    unit_axis: int | Mapping[str, int] | None = None,
 ) -> Model:
     """Wrap a PyTorch module for inspection.
 
@@ -176,65 +180,33 @@ def torch_model(
         behaviour: The quantity to score: the ``activation``, the ``gradient`` of the target with respect to it, the
             gradient's magnitude (``saliency``), or ``gradient x activation``.
         target: What to differentiate: a class index, or a function from the module's output to one number per record.
-            Defaults to the score of the predicted class.
-        version: The cache key for the weights, ``encode`` and ``target`` together. Computed unless one is a function.
+            Defaults to the score of the predicted class; if there is one per token, at the last real token.
+        version: The cache key for ``encode`` and ``target``, beside the weights. Computed unless one is a function.
         name: The name used in findings. Defaults to the module's class name.
         artifact: See `Model`.
+        unit_axis: The dimension that holds the units, for all layers or by layer. By default it is traced from the
+            convolutions and linear layers before them.
     """
     if behaviour not in get_args(Behaviour):
         raise InspectionError(f"behaviour must be one of {get_args(Behaviour)}, not {behaviour!r}")
     if behaviour == "activation" and target is not None:
         raise InspectionError("target= only applies to gradients: also pass behaviour='gradient'")
-    torch = import_library("torch", "PyTorch")
-    hooked, tokens = HookedModule(module, layers), Tokenizer.of(tokenizer, pool)
-    state = hashlib.sha256(repr(module).encode())
-    for key, tensor in module.state_dict().items():
-        # NumPy lacks some low-precision types; converting them to double is exact.
-        held = tensor.detach().cpu()
-        held = held.double() if held.is_floating_point() else held
-        state.update(f"{key} {tensor.dtype}".encode() + held.numpy().tobytes())
-
-    def inputs(records: Any) -> Any:
-        if encode is not None:
-            return _encoded(encode, tokens, records)
-        if tokens is None:
-            return _tensor(torch, module, records)
-        given = {key: _tensor(torch, module, values) for key, values in tokens.inputs(records).items()}
-        accepted = inspect.signature(module.forward).parameters
-        if "input_ids" not in accepted:
-            return given["input_ids"]
-        return {key: values for key, values in given.items() if key in accepted}
-
-    def extract(records: Any) -> dict[str, Array]:
-        if behaviour == "activation":
-            return hooked.activations(inputs(records))
-        return hooked.gradients(inputs(records), behaviour, target)
-
+    hooked, tokens = HookedModule(module, layers, unit_axis), Tokenizer.of(tokenizer, pool)
+    runner = TorchRunner(module, hooked, encode, tokens)
+    weights = functools.partial(digest_weights, module)
+    state = hashlib.sha256(f"{weights()} {unit_axis}".encode())
     computed_version = _version(state, hooked.layers, target if callable(target) else encode, target)
     return Model(
         name or type(module).__name__,
-        extract,
+        runner.activations if behaviour == "activation" else functools.partial(runner.gradients, behaviour, target),
         version or computed_version,
         artifact,
         tokenizer=tokens,
-        ablate=lambda records, *ablation: hooked.ablated(inputs(records), *ablation),
+        ablate=runner.ablated,
         tokenizes=tokens is not None and encode is None,
         behaviour=behaviour,
+        weights=weights,
     )
-
-
-def _encoded(encode: Callable[[Any], Any], tokenizer: Tokenizer | None, records: Any) -> Any:
-    given = encode(records)
-    if tokenizer is not None:
-        tokenizer.check(records, given)
-    return given
-
-
-def _tensor(torch: Any, module: Any, records: Any) -> Any:
-    """Convert records to a tensor with the device and floating-point type of the module's weights."""
-    given = torch.as_tensor(records)
-    weight = next(iter(module.parameters()), given)
-    return given.to(weight.device, weight.dtype if given.is_floating_point() else given.dtype)
 
 
 def onnx_model(
@@ -257,7 +229,7 @@ def onnx_model(
         encode: Builds the graph's inputs from a block's records: a mapping by name, or an array for its only input.
         tokenizer: See `Tokenizer`.
         pool: See `Tokenizer`.
-        units_first: Whether the units are the second dimension, as in images. By default, only for four dimensions.
+        units_first: Whether the units are the second dimension or the last. By default it is traced through the graph.
         version: See `torch_model`.
         name: The name used in findings. Defaults to the file's stem.
         artifact: See `Model`.
@@ -267,17 +239,25 @@ def onnx_model(
 
     def inputs(records: Any) -> Any:
         if encode is not None:
-            return _encoded(encode, tokens, records)
+            return encode_checked(encode, tokens, records)
         return np.asarray(records) if tokens is None else graph.token_inputs(tokens.inputs(records))
+
+    def unless_masked(run: Callable[[Any], dict[str, Array]], records: Any) -> dict[str, Array]:
+        if encode is None and tokens is not None and not graph.takes_mask:
+            return in_groups(lambda some: run(inputs(some)), records, [each.count for each in tokens(records)])
+        return run(inputs(records))
 
     return Model(
         name or Path(path).stem,
-        lambda records: graph.activations(inputs(records)),
+        functools.partial(unless_masked, graph.activations),
         version or _version(hashlib.sha256(content), graph.layers, encode, units_first),
         artifact,
         tokenizer=tokens,
-        ablate=lambda records, *ablation: graph.ablated(inputs(records), *ablation),
+        ablate=lambda records, *ablation: unless_masked(lambda given: {"": graph.ablated(given, *ablation)}, records)[
+            ""
+        ],
         tokenizes=tokens is not None and encode is None,
+        weights=hashlib.sha256(content).hexdigest,
     )
 
 
@@ -309,18 +289,17 @@ def sklearn_model(
     """
     if not hasattr(network, "coefs_"):
         raise InspectionError(f"{type(network).__name__} has no layers: pass a fitted multi-layer perceptron")
-    weights = list(zip(network.coefs_[:-1], network.intercepts_[:-1], strict=True))
-    activate = ACTIVATIONS[network.activation]
-    state = hashlib.sha256(network.activation.encode())
-    for matrix, offset in weights:
-        state.update(digest(matrix).encode() + digest(offset).encode())
+
+    def weights() -> str:
+        arrays = (*network.coefs_, *network.intercepts_)
+        return digest([network.activation, *map(digest, arrays)])
 
     def forward(records: Any, ablation: tuple[str, Array, Array] | None = None) -> dict[str, Array]:
         values = np.asarray(records if encode is None else encode(records), float)
         values = values.reshape(len(values), -1)
         found = {}
-        for number, (matrix, offset) in enumerate(weights, 1):
-            found[f"hidden {number}"] = values = activate(values @ matrix + offset)
+        for number, (matrix, offset) in enumerate(zip(network.coefs_[:-1], network.intercepts_[:-1], strict=True), 1):
+            found[f"hidden {number}"] = values = ACTIVATIONS[network.activation](values @ matrix + offset)
             if ablation is not None and ablation[0] == f"hidden {number}":
                 values[:, ablation[1]] = ablation[2]
         return found
@@ -329,8 +308,8 @@ def sklearn_model(
         *_, last = forward(records, (layer, units, values)).values()
         return last @ network.coefs_[-1] + network.intercepts_[-1]
 
-    computed_version = _version(state, {}, encode)
-    return Model(name or type(network).__name__, forward, version or computed_version, artifact, ablate=ablate)
+    version = version or _version(hashlib.sha256(weights().encode()), {}, encode)
+    return Model(name or type(network).__name__, forward, version, artifact, ablate=ablate, weights=weights)
 
 
 def _version(state: Any, layers: Mapping[str, str], function: Any, option: Any = None) -> str | None:

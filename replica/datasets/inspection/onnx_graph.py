@@ -7,9 +7,10 @@ from typing import Any, Final
 
 import numpy as np
 
-from replica.datasets.inspection.errors import InspectionError
+from replica.datasets.inspection.errors import InspectionError, WrongShape
 from replica.datasets.inspection.layers import import_library, resolve
 from replica.datasets.inspection.records import Array
+from replica.datasets.inspection.unit_axes import assume_axis, onnx_unit_axes
 
 KEEP, FILL, RAW, KEPT = (f"synod.ablation.{name}" for name in ("keep", "fill", "raw", "kept"))
 """Values added to a graph, in which an ablated layer is ``raw * keep + fill``."""
@@ -27,12 +28,18 @@ class Graph:
         self._units_first = units_first
         self._model = model = self._onnx.load_from_string(content)
         self.layers = resolve(layers, (output for node in model.graph.node for output in node.output), source_name)
+        self._axes = onnx_unit_axes(model.graph)
         offered = [output.name for output in model.graph.output]
         self._prediction = "logits" if "logits" in offered else offered[0]
         added = [name for name in dict.fromkeys(self.layers.values()) if name not in offered]
         model.graph.output.extend(self._onnx.ValueInfoProto(name=name) for name in added)
         self._session = self._start(model)
         self._ablations: dict[str, tuple[Any, Array]] = {}
+
+    @property
+    def takes_mask(self) -> bool:
+        """True if the graph can be told which positions are padding."""
+        return any(each.name == "attention_mask" for each in self._session.get_inputs())
 
     def token_inputs(self, encoded: Mapping[str, Array]) -> dict[str, Array]:
         """Complete token ids and their attention mask to the inputs that the graph declares."""
@@ -49,7 +56,7 @@ class Graph:
         """Return the value of each layer, with the units last."""
         outputs = self._session.run(list(self.layers.values()), self._feed(model_input))
         return {
-            layer: np.moveaxis(output, self._unit_axis(output), -1)
+            layer: np.moveaxis(output, self._unit_axis(layer, output), -1)
             for layer, output in zip(self.layers, outputs, strict=True)
         }
 
@@ -59,7 +66,8 @@ class Graph:
         if layer not in self._ablations:
             (sample,) = self._session.run([self.layers[layer]], feed)
             shape = [1] * sample.ndim
-            shape[self._unit_axis(sample)] = sample.shape[self._unit_axis(sample)]
+            axis = self._unit_axis(layer, sample)
+            shape[axis] = sample.shape[axis]
             self._ablations = {layer: (self._ablating(self.layers[layer], sample.dtype), np.ones(shape, sample.dtype))}
         session, ones = self._ablations[layer]
         keep, fill = ones.copy(), np.zeros_like(ones)
@@ -86,5 +94,13 @@ class Graph:
             dict(model_input) if isinstance(model_input, Mapping) else {self._session.get_inputs()[0].name: model_input}
         )
 
-    def _unit_axis(self, output: Array) -> int:
-        return 1 if (output.ndim == 4 if self._units_first is None else self._units_first) else -1
+    def _unit_axis(self, layer: str, output: Array) -> int:
+        if self._units_first is not None or output.ndim <= 2:
+            return 1 if self._units_first else -1
+        if (axis := self._axes.get(self.layers[layer])) is None:
+            return assume_axis(layer, output.shape, "units_first=")
+        if axis not in {1, -1, output.ndim - 1}:
+            raise WrongShape(
+                f"layer {layer!r} has the shape {output.shape}: which dimension holds its units? Give units_first="
+            )
+        return axis

@@ -11,13 +11,14 @@ and a second inspection sees the same blocks, which permits caching.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
 
 import numpy as np
 
 from replica.datasets.inspection.errors import WrongShape
+from replica.datasets.inspection.versions import column_values, read_records
 
 Array: TypeAlias = np.ndarray[Any, Any]
 
@@ -76,6 +77,7 @@ class Records:
             raise WrongShape("there are no records in the data; give at least one")
         self.values: Any = values
         self.artifact = artifact
+        self._columns: dict[str, Any] = {}
         self.lengths: Array | None = None
         if not isinstance(values, np.ndarray):
             if not all(isinstance(each, Sequence) for each in values):
@@ -88,7 +90,30 @@ class Records:
     @classmethod
     def of(cls, values: Any) -> Records:
         """Wrap ``values`` unless it is already a `Records`."""
+        if hasattr(values, "by_file") and hasattr(values, "artifact"):
+            return cls.from_version(values)
         return values if isinstance(values, cls) else cls(values)
+
+    @classmethod
+    def from_version(
+        cls, data: Any, column: str | None = None, *, transform: Callable[[Any], Any] | None = None
+    ) -> Records:
+        """Read the samples of a data set version into memory. The version becomes an input of the inspection.
+
+        Args:
+            data: What ``md.open`` returned, or one of its splits.
+            column: The column that the model reads. By default ``text`` or the only text column, or else the files.
+            transform: Applied to each record. It receives an image as an RGB image of Pillow, which otherwise becomes
+                (height, width, 3) bytes.
+        """
+        values, columns = read_records(data, column, transform)
+        records = cls(values, artifact=data.artifact)
+        records._columns = columns
+        return records
+
+    def column(self, name: str) -> list[Any]:
+        """Return a column of the version in the order of the records, such as ``label_name`` for a hypothesis."""
+        return column_values(self._columns, name)
 
     def __len__(self) -> int:
         return len(self.values)

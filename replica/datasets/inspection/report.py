@@ -13,6 +13,7 @@ from typing import Final
 
 import numpy as np
 
+from replica.datasets.inspection.images import THUMBNAIL_PIXELS
 from replica.datasets.inspection.records import Array
 from replica.datasets.inspection.score_matrix import Finding, Sheet
 from replica.datasets.inspection.top_examples import Example
@@ -42,6 +43,9 @@ table { border-collapse: collapse } td, th { padding: .2rem .8rem; text-align: l
 td.number { text-align: right; font-variant-numeric: tabular-nums } svg { max-width: 100%; height: auto }
 td.text { white-space: pre-wrap; overflow-wrap: anywhere }
 h3 { font-size: 1rem; margin: 1rem 0 .2rem } mark { color: inherit; border-radius: 3px } .note { color: #666 }
+.images { display: flex; flex-wrap: wrap; gap: 1.2rem } figure { margin: 0 }
+figcaption { color: #666; font-size: .85rem }
+figure img { width: 140px; margin-right: 2px; image-rendering: pixelated }
 """
 
 
@@ -116,17 +120,22 @@ def _cells(opening: str, separator: str, texts: Iterable[object]) -> str:
 def _examples(examples: Mapping[Finding, Sequence[Example]]) -> str:
     heading = (
         "<h2>Top examples of the strong units</h2><p class=note>The records on which a unit is highest (red), or "
-        "lowest if its score is negative (blue). The darker a token, the further the unit is from its mean there.</p>"
+        "lowest if its score is negative (blue). The stronger the colour of a token or of a part of an image, "
+        "the further the unit is from its mean there.</p>"
     )
     parts = [heading]
     for finding, found in examples.items():
         where = " ".join(filter(None, (finding.model, finding.layer)))
-        colour = "70,130,230" if (finding.score or 0) < 0 else "235,80,70"
+        rgb = (70, 130, 230) if (finding.score or 0) < 0 else (235, 80, 70)
+        colour = ",".join(map(str, rgb))
         parts.append(
             f"<h3>{html_text(finding.hypothesis)}: unit {finding.unit} <span class=note>of {html_text(where)}, "
             f"{html_text(finding.measure)} {_number(finding.score)}</span></h3>"
-            "<table><tr><th>record<th>peak<th>excerpt"
         )
+        if figures := [_figure(example, example.image, rgb) for example in found if example.image is not None]:
+            parts.append(f"<div class=images>{''.join(figures)}</div>")
+            continue
+        parts.append("<table><tr><th>record<th>peak<th>excerpt")
         for example in found:
             text = "".join(
                 f"<mark style='background:rgba({colour},{0.8 * weight**2:.2f})'>{html_text(piece)}</mark>"
@@ -139,6 +148,28 @@ def _examples(examples: Mapping[Finding, Sequence[Example]]) -> str:
             )
         parts.append("</table>")
     return "".join(parts)
+
+
+def _figure(example: Example, image: Array, rgb: tuple[int, int, int]) -> str:
+    """Render an image, and beside it a dimmed copy under its activation map."""
+    pictures = {f"record {example.record}": image}
+    if (heat := example.activation_map) is not None:
+        shape = np.maximum(image.shape[:2], np.minimum(heat.shape, THUMBNAIL_PIXELS))
+        weights = _resized(heat, shape)[..., None] ** 2
+        grey = _resized(image, shape).mean(axis=2, keepdims=True) * 0.55
+        pictures["its activation map"] = (grey + 0.9 * weights * (np.array(rgb) - grey)).astype(np.uint8)
+    images = "".join(
+        f"<img alt='{text}' src='data:image/png;base64,{base64.b64encode(_png(pixels)).decode()}'>"
+        for text, pixels in pictures.items()
+    )
+    return f"<figure>{images}<figcaption>record {example.record}, peak {example.peak:.3g}</figcaption></figure>"
+
+
+def _resized(values: Array, shape: Array) -> Array:
+    down, across = (
+        ((np.arange(new) + 0.5) * old / new).astype(int) for old, new in zip(values.shape, shape, strict=False)
+    )
+    return np.asarray(values[down][:, across])
 
 
 def _heat_map(sheet: Sheet, hypotheses: tuple[str, ...]) -> str:

@@ -7,7 +7,8 @@ of a list of words). The tokenizer's offsets connect the two. Positions that cov
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Sequence
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Literal, TypeAlias, get_args
 
@@ -152,12 +153,14 @@ class Tokenizer:
         is_text = isinstance(record, str)
         if not is_text and not (isinstance(record, Sequence) and all(isinstance(word, str) for word in record)):
             raise WrongShape(f"a tokenizer takes texts or lists of words, and a record is {record!r:.80}")
-        encoding = self._backend.encode(record if is_text else list(record), is_pretokenized=not is_text)
+        # Words are encoded as their sentence: a byte-level tokenizer would otherwise drop the spaces between them.
+        text, ends = (record, []) if is_text else _join_words(record)
+        encoding = self._backend.encode(text)
         words = encoding.word_ids
-        spans = [
-            None if word is None else span if is_text else (word, word + 1)
-            for span, word in zip(encoding.offsets, words, strict=True)
-        ]
+        spans = [None if word is None else span for span, word in zip(encoding.offsets, words, strict=True)]
+        if not is_text:
+            spans = [span and _words_of(span, ends) for span in spans]
+            words = [span and span[0] for span in spans]
         return self._tokens(record, spans, words, encoding.ids)
 
     def _by_function(self, record: Any) -> Tokens:
@@ -200,6 +203,29 @@ class Tokenizer:
                 if text.strip():
                     row[:] = row[1] - len(text.lstrip()), row[0] + len(text.rstrip())
         return Tokens(len(spans), np.array(positions, np.intp), np.array(starts, np.intp), np.array(rows, np.intp), ids)
+
+
+def encode_checked(encode: Callable[[Any], Any], tokenizer: Tokenizer | None, records: Any) -> Any:
+    """Call the user's ``encode``, and check its tokens against the tokenizer's."""
+    given = encode(records)
+    if tokenizer is not None:
+        tokenizer.check(records, given)
+    return given
+
+
+def _join_words(words: Sequence[str]) -> tuple[str, list[int]]:
+    """Return the sentence, and where each word ends in it. A word that brings its own space gets no other."""
+    text, ends = "", []
+    for word in words:
+        text += word if not text or not word or text[-1].isspace() or word[0].isspace() else f" {word}"
+        ends.append(len(text))
+    return text, ends
+
+
+def _words_of(span: tuple[int, int], ends: list[int]) -> tuple[int, int]:
+    """Return the range of words that a token covers. The space before a word is part of it."""
+    first = min(bisect_right(ends, span[0]), len(ends) - 1)
+    return first, max(first, bisect_left(ends, span[1])) + 1
 
 
 def _copy(backend: Any) -> Any:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 import numpy as np
 
+from replica.datasets.inspection.images import image_size, spatial_grid, thumbnail
 from replica.datasets.inspection.records import RAGGED, TOKENS, Array, Grid, Records
 from replica.datasets.inspection.score_matrix import Finding
 from replica.datasets.inspection.tokens import Tokenizer
@@ -30,6 +31,10 @@ class Example:
     peak: float
     pieces: tuple[tuple[str, float], ...]
     """The text around the peak, each piece with a weight from 0 (the unit's mean) to 1 (its extreme)."""
+    image: Array | None = field(default=None, compare=False, repr=False)
+    """If the record is an image: its thumbnail, (height, width, 3) bytes."""
+    activation_map: Array | None = field(default=None, compare=False, repr=False)
+    """The same weights for each cell or patch of the image, if the layer has those."""
 
 
 class TopRecords:
@@ -40,11 +45,17 @@ class TopRecords:
         shape = 2, EXAMPLES, units
         self._peaks = np.full(shape, -np.inf)
         self._places, self._rows = np.zeros((2, *shape), np.intp)
-        self._windows = np.zeros((*shape, 2 * CONTEXT + 1))
+        self._cells = spatial_grid(records.values, grid)
+        self._width = 2 * CONTEXT + 1 if self._cells is None else self._cells[0] * self._cells[1]
+        self._windows = np.zeros((*shape, self._width), float if self._cells is None else np.float32)
         self._mean: Array | None = None
 
     def add(self, activations: Array, lengths: Array, places: Array) -> None:
         """Update the top records with another block."""
+        if self._cells is not None:  # without a transformer's class token, which has no place in the image
+            units = activations.shape[1]
+            activations = activations.reshape(len(lengths), -1, units)[:, -self._width :].reshape(-1, units)
+            lengths = np.full(len(lengths), self._width)
         if self._mean is None:
             self._mean = activations.mean(axis=0, dtype=float)
         begins = np.cumsum(lengths) - lengths
@@ -59,7 +70,7 @@ class TopRecords:
                 for unit in np.flatnonzero(fresh):
                     trace = records[best[unit]][:, unit]
                     row = int((sign * trace).argmax())
-                    window = trace[max(row - CONTEXT, 0) : row + CONTEXT + 1]
+                    window = trace if self._cells else trace[max(row - CONTEXT, 0) : row + CONTEXT + 1]
                     at = side, weakest[unit], unit
                     self._peaks[at], self._places[at], self._rows[at] = highest[unit], places[best[unit]], row
                     self._windows[at][: len(window)] = window
@@ -76,7 +87,10 @@ class TopRecords:
         for slot in (each for each in np.argsort(-peaks) if peaks[each] > sign * mean):
             weights = np.clip(sign * (self._windows[side, slot, unit] - mean) / reach, 0, 1)
             place, row = int(self._places[side, slot, unit]), int(self._rows[side, slot, unit])
-            found.append(Example(place, float(sign * peaks[slot]), self._pieces(place, row, weights)))
+            is_image = self._cells or image_size(self._records.values)
+            image = thumbnail(self._records.values, place) if is_image else None
+            heat = weights.reshape(self._cells) if self._cells else None
+            found.append(Example(place, float(sign * peaks[slot]), self._pieces(place, row, weights), image, heat))
         return tuple(found)
 
     def _pieces(self, place: int, row: int, weights: Array) -> tuple[tuple[str, float], ...]:
@@ -86,7 +100,7 @@ class TopRecords:
         elif self._grid == (RAGGED,):
             spans = [[i, i + 1] for i in range(min(len(record), row + CONTEXT + 1))]
         elif self._grid:
-            return ((f"at position {tuple(map(int, np.unravel_index(row, self._grid)))}", 0.0),)
+            return ((f"at position {tuple(map(int, np.unravel_index(row, self._cells or self._grid)))}", 0.0),)
         else:
             text = record if isinstance(record, str) else " ".join(map(str, np.ravel(record)[:CONTEXT]))
             return ((text[:EXCERPT_CHARACTERS_MAX] + "…" * (len(text) > EXCERPT_CHARACTERS_MAX), 0.0),)

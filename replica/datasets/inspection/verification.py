@@ -97,7 +97,11 @@ def verify(
         raise InspectionError("give a metric or hypotheses, not both: a metric chooses its own records")
     given = [units] if isinstance(units, Finding | int) else list(units)
     findings = [each for each in given if isinstance(each, Finding)]
-    block = next(Records.of(data).blocks(sample, seed))
+    records = Records.of(data)
+    hypotheses = None if hypotheses is None else as_hypotheses(hypotheses)
+    for each in hypotheses or ():
+        each.require_records(len(records))
+    block = next(records.blocks(sample, seed))
     layers = model.activations(block)
     named = {each.layer for each in findings} | ({layer} if layer is not None else set()) or set(layers)
     if len(named) != 1:

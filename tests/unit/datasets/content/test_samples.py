@@ -91,7 +91,7 @@ def test_seed_and_epoch_decide_the_order(data, monkeypatch):
         data.shard(rank=2, world_size=2)
 
 
-@pytest.mark.slow
+@pytest.mark.pytorch
 @pytest.mark.filterwarnings("ignore:This DataLoader will create")
 @pytest.mark.parametrize("start", ["fork", "spawn"])
 def test_a_pytorch_loader_with_two_workers_sees_each_row_once(data, start):

@@ -9,7 +9,7 @@ from .conftest import texts
 
 torch = pytest.importorskip("torch", reason="needs PyTorch")
 nn = torch.nn
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.pytorch
 
 X = np.array([[3.0], [-3.0]], "float32")
 
@@ -92,3 +92,58 @@ def test_networks_of_characters_that_pad_to_a_fixed_width_are_accepted(kind):
 
     findings = inspect(torch_model(module, "layer", encode=encode), texts(300), patterns({"a": "a"}), "correlation")
     assert findings.strongest(1)
+
+
+class Transposed(nn.Module):
+    def forward(self, x):
+        return x.transpose(1, 2).contiguous()
+
+
+@pytest.mark.parametrize("length", [8, 50])
+@pytest.mark.parametrize(
+    ("after", "axis"),
+    [
+        ([nn.ReLU()], 1),
+        ([nn.Sequential(nn.BatchNorm1d(8), nn.Dropout(), nn.Tanh())], 1),
+        ([Transposed(), nn.ReLU()], 2),
+        ([Transposed(), nn.Linear(8, 8), Transposed(), nn.GELU()], 1),
+        ([Wrapped(nn.ReLU(), lambda relu, x: torch.cat([relu(x), x], 1))], 1),
+    ],
+)
+def test_units_are_followed_from_a_convolution(length, after, axis):
+    module = nn.Sequential(nn.Conv1d(3, 8, 3, padding=1), *after).eval()
+    signals = np.random.default_rng(0).normal(size=(4, 3, length)).astype("f")
+    model, layer = torch_model(module, str(len(after))), str(len(after))
+    expected = module(torch.tensor(signals)).detach().numpy()
+    np.testing.assert_allclose(model.extract(signals)[layer], np.moveaxis(expected, axis, -1), atol=1e-6)
+    assert (model.ablate(signals, layer, np.array([2]), np.array([9.0])).take(2, axis) == 9).all()
+
+
+def test_an_axis_that_cannot_be_traced_is_asked_for():
+    points = np.zeros((2, 12), "f")
+    module = nn.Sequential(nn.Linear(12, 12), nn.Unflatten(1, (3, 4)))
+    with pytest.raises(WrongShape, match="which dimension"):
+        torch_model(module, "1").extract(points)
+    assert torch_model(module, "1", unit_axis={"1": 1}).extract(points)["1"].shape == (2, 4, 3)
+    with pytest.warns(UserWarning, match="dimension 2 is taken for its units"):
+        torch_model(module[1:], "1").extract(points)
+
+
+def test_a_model_that_takes_no_mask_sees_no_padding():
+    tokenizers = pytest.importorskip("tokenizers")
+    backend = tokenizers.Tokenizer(tokenizers.models.WordLevel({"a": 0, "b": 1}, "a"))
+    backend.pre_tokenizer = tokenizers.pre_tokenizers.Whitespace()
+    module = nn.Sequential(nn.Embedding(2, 4), nn.GRU(4, 3, batch_first=True, bidirectional=True))
+    extract = torch_model(module, "1", tokenizer=backend).extract
+    np.testing.assert_allclose(extract(["a b", "b a b b"])["1"][0, :2], extract(["a b"])["1"][0], atol=1e-6)
+
+
+@pytest.mark.parametrize("version", [None, "3"])
+def test_the_cache_is_not_used_after_the_weights_changed(tmp_path, version):
+    module, points = nn.Sequential(nn.Linear(3, 4)), np.random.default_rng(0).normal(size=(40, 3))
+    model, labels = torch_model(module, "0", version=version), annotated({"a": points[:, 0] > 0})
+    before = inspect(model, points, labels, "correlation", cache=tmp_path).sheets[0].score
+    module[0].weight.data *= -1
+    np.testing.assert_allclose(
+        inspect(model, points, labels, "correlation", cache=tmp_path).sheets[0].score, -before, atol=1e-5
+    )

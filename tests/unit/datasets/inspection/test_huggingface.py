@@ -20,7 +20,7 @@ from replica.datasets.inspection import (
 from .test_tutorial import GUIDE
 
 hub = pytest.importorskip("huggingface_hub", reason="needs the extra: huggingface")
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.pytorch, pytest.mark.slow, pytest.mark.timeout(900)]
 
 MINILM = "Xenova/all-MiniLM-L6-v2"
 DRAW = np.random.default_rng(0)

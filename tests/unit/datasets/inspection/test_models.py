@@ -1,5 +1,7 @@
 """The scikit-learn, PyTorch and ONNX adapters return the activations that those libraries compute."""
 
+from types import SimpleNamespace
+
 import numpy as np
 import pytest
 
@@ -39,6 +41,7 @@ def test_the_hidden_layers_of_scikit_learns_networks(activation):
         sklearn_model(object())
 
 
+@pytest.mark.pytorch
 def test_the_layers_of_a_pytorch_module_by_their_names():
     torch = pytest.importorskip("torch", reason="needs PyTorch")
 
@@ -69,6 +72,7 @@ def test_the_layers_of_a_pytorch_module_by_their_names():
         torch_model(reader, ["unused"], encode=encode).extract(records)
 
 
+@pytest.mark.pytorch
 def test_convolutions_of_pytorch_have_their_units_last():
     torch = pytest.importorskip("torch", reason="needs PyTorch")
     images = CHANCE.normal(size=(5, 3, 8, 8))
@@ -81,6 +85,7 @@ def test_convolutions_of_pytorch_have_their_units_last():
     assert model.version != torch_model(module, "1").version
 
 
+@pytest.mark.pytorch
 def test_the_values_of_an_onnx_graph_by_their_names(tmp_path):
     onnx = pytest.importorskip("onnx", reason="needs onnx")
     pytest.importorskip("onnxruntime", reason="needs onnxruntime")
@@ -115,3 +120,30 @@ def test_an_unknown_layer_among_thousands_gets_a_short_message():
         resolve(["encoder/layer.3/node_77"], names, "net")
     assert len(str(caught.value)) < 500
     assert caught.value.available == tuple(names)
+
+
+@pytest.mark.pytorch
+def test_units_are_followed_through_an_onnx_graph(tmp_path):
+    onnx = pytest.importorskip("onnx", reason="needs onnx")
+    helper, number = onnx.helper, onnx.TensorProto.FLOAT
+    nodes = [
+        helper.make_node("Conv", ["x", "kernel"], ["conv"]),
+        helper.make_node("Relu", ["conv"], ["first"]),
+        helper.make_node("Transpose", ["first"], ["turned"], perm=[0, 2, 1]),
+        helper.make_node("Relu", ["turned"], ["last"]),
+    ]
+    kernel = onnx.numpy_helper.from_array(CHANCE.normal(size=(4, 3, 1)).astype("f"), "kernel")
+    ends = [[helper.make_tensor_value_info(name, number, None)] for name in ("x", "last")]
+    graph = helper.make_graph(nodes, "net", *ends, [kernel])
+    onnx.save(helper.make_model(graph, opset_imports=[helper.make_opsetid("", 13)], ir_version=8), tmp_path / "n.onnx")
+    found = onnx_model(tmp_path / "n.onnx", ["first", "last"]).extract(CHANCE.normal(size=(2, 3, 7)).astype("f"))
+    assert found["first"].shape == (2, 7, 4)
+    np.testing.assert_array_equal(found["first"], found["last"])
+
+
+def test_a_refitted_perceptron_is_not_read_from_the_cache(tmp_path):
+    network = SimpleNamespace(activation="identity", coefs_=[np.eye(3)] * 2, intercepts_=[np.zeros(3)] * 2)
+    model, labels = sklearn_model(network), annotated({"right": POINTS[:, 0] > 0})
+    assert inspect(model, POINTS, labels, "correlation", cache=tmp_path).sheets[0].score[0, 0] > 0.7
+    network.coefs_ = [-np.eye(3)] * 2
+    assert inspect(model, POINTS, labels, "correlation", cache=tmp_path).sheets[0].score[0, 0] < -0.7

@@ -73,7 +73,7 @@ def by_onnx(directory):
 
 
 @pytest.mark.parametrize(
-    "make", [by_function, by_sklearn, *(pytest.param(each, marks=pytest.mark.slow) for each in (by_torch, by_onnx))]
+    "make", [by_function, by_sklearn, *(pytest.param(each, marks=pytest.mark.pytorch) for each in (by_torch, by_onnx))]
 )
 def test_only_the_unit_that_the_output_depends_on_is_verified(make, tmp_path):
     model = make(tmp_path)
