@@ -1,11 +1,13 @@
 """Generated tables with known errors, for cases that the public benchmarks lack.
 
 `residents` and `sales` have dependencies with legitimate exceptions. `players` and `census` have values that are
-swapped between rows. `films` has long-tailed columns, and errors that come from a second source.
+swapped between rows. `films` has long-tailed columns, and errors that come from a second source. `codes` and
+`survey` have categories that were recoded as other valid ones.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Sequence
 from random import Random
 from typing import Final, TypeVar
@@ -108,7 +110,32 @@ def films(rows: int, seed: int = 0) -> Pair:
     return _table(names, dirty), _table(names, clean)
 
 
-GENERATORS: Final[tuple[Callable[[int], Pair], ...]] = (residents, sales, players, census, films)
+def codes(rows: int, seed: int = 0) -> Pair:
+    """Independent columns with one dominant value each. In some cells, a value became the next of its code list."""
+    rng = Random(seed)
+    clean, dirty = [], []
+    for size, dominant in ((6, 0.8), (10, 0.7), (16, 0.9), (24, 0.6), (36, 0.88), (48, 0.85), (4, 0.5)):
+        values = list(dict.fromkeys(_word(rng) for _ in range(size)))
+        chosen = [0 if rng.random() < dominant else rng.randrange(1, len(values)) for _ in range(rows)]
+        clean.append([values[each] for each in chosen])
+        dirty.append([values[(each + (rng.random() < 0.06)) % len(values)] for each in chosen])
+    names = [f"code{number}" for number in range(len(clean))]
+    return Table.from_cells(names, dirty), Table.from_cells(names, clean)
+
+
+def survey(rows: int, seed: int = 0) -> Pair:
+    """The clean table of `census`, in which a few frequent categories were partly replaced by other valid ones."""
+    rng, clean = Random(seed), census(rows, seed)[1]
+    columns = [[column.values[code] for code in column.codes] for column in clean.columns]
+    for name, share in (("degree", 0.3), ("job", 0.4), ("status", 0.1), ("role", 0.15), ("country", 0.06)):
+        place = clean.names.index(name)
+        ranked = [value for value, _ in Counter(columns[place]).most_common()]
+        recoded = {value: rng.choice(ranked[2:]) for value in ranked[:2]}
+        columns[place] = [recoded.get(each, each) if rng.random() < share else each for each in columns[place]]
+    return Table.from_cells(clean.names, columns), clean
+
+
+GENERATORS: Final[tuple[Callable[[int], Pair], ...]] = (residents, sales, players, census, films, codes, survey)
 
 
 def _word(rng: Random) -> str:

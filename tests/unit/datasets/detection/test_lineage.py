@@ -6,7 +6,7 @@ import pytest
 
 from replica.client import connect
 from replica.datasets.content import DataWarning
-from replica.datasets.detection import Findings, Table, TableError, annotate, read_table, detect, wrong_rows
+from replica.datasets.detection import Findings, Table, TableError, annotate, detect, read_table, wrong_rows
 from replica.metadata import Metadata, WrongState
 from tests.unit.datasets.detection.tables import labelled, orders, with_errors
 

@@ -1,0 +1,55 @@
+"""Valid values that were recoded as other valid ones."""
+
+import pickle
+
+import numpy as np
+import pytest
+
+from bench.detection.tables import codes, survey
+from replica.datasets.detection import Detector, Labels, Table
+from replica.datasets.detection.evaluation import accuracy, ground_truth, labels_of
+from replica.datasets.detection.predictions import Predictions
+from replica.datasets.detection.substitutions import Substitutions
+
+
+def by_counting(table, labels):
+    """Flag a value if the labelled error rate of one that it replaced explains half of its cells."""
+    flagged = np.zeros((table.rows, len(table.columns)), bool)
+    for row, place, wrong, right in labels.cells():
+        column = table.columns[place]
+        if (
+            wrong
+            and labels.wrong.mean() * column.counts[column.values.index(right)] > column.counts[column.codes[row]] / 2
+        ):
+            flagged[:, place] |= column.codes == column.codes[row]
+    return flagged
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize("generate", [codes, survey])
+def test_detection_is_no_worse_than_counting_the_labelled_substitutions(generate):
+    dirty, clean = generate(1500)
+    (right, wrong), detector, gains = ground_truth(dirty, clean), Detector(dirty), []
+    for draw in range(8):
+        labelled, scored = np.split(np.random.default_rng(draw).permutation(dirty.rows), [30])
+        labels = labels_of(dirty, right, labelled)
+        found, counted = detector.detect(labels).wrong, by_counting(dirty, labels)
+        gains.append(accuracy(found[scored], wrong[scored])[0] - accuracy(counted[scored], wrong[scored])[0])
+    assert np.mean(gains) >= 0
+
+
+def test_the_other_columns_tell_recoded_cells_from_correct_ones():
+    jobs = ["nurse"] * 170 + ["clerk"] * 30 + ["clerk"] * 100 + ["pilot"] * 100
+    table = Table.of({"job": jobs, "place": ["ward"] * 200 + ["office"] * 100 + ["plane"] * 100})
+    corrections = {row: {"job": "nurse" if row < 200 else jobs[row]} for row in (0, 1, 2, 3, 170, 171, 200, 201, 300)}
+    predictions = Predictions(table, np.zeros((2, 400)))
+    Substitutions(table, Labels.of(table, corrections)).apply(predictions)
+    assert np.flatnonzero(predictions.probabilities[0] > 0.5).tolist() == list(range(170, 200))
+    assert predictions.values(0)[predictions.suggested[0][199]] == "nurse"
+
+
+def test_a_detector_has_the_state_that_a_pickle_of_0_4_restores():
+    detector = pickle.loads(pickle.dumps(Detector({"a": ["x", "y"] * 10})))
+    assert set(vars(detector)) == {"_progress", "table", "_model", "_votes", "_missing"}
+    assert set(vars(detector._model)) == {"profile", "_settings", "_seed", "_precisions", "_background", "_mean"}
+    assert detector.detect({0: {"a": "y"}}).wrong[0, 0]
