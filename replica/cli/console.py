@@ -35,6 +35,8 @@ PORT: Final = 8400
               help="Where the files of runs and models are; by default $SYNOD_HOME/artifacts.")  # fmt: skip
 @click.option("--shared-artifacts", is_flag=True,
               help="Other teams use these artifacts too: confine each prefix to its own directories.")  # fmt: skip
+@click.option("--data", multiple=True, metavar="DIRECTORY|URL",
+              help="Show the data of versions in this location too; repeatable.")  # fmt: skip
 @click.option("--mlflow-ui", is_flag=False, flag_value="", metavar="[DIRECTORY]",
               help="Serve MLflow's web UI too, from the mlflow package here or in that environment.")  # fmt: skip
 @click.option("--host", default="127.0.0.1", show_default=True, metavar="ADDRESS", help="Listen address.")
@@ -67,6 +69,7 @@ def console(
     prefix: str,
     artifacts: str,
     shared_artifacts: bool,
+    data: tuple[str, ...],
     mlflow_ui: str | None,
     host: str,
     port: int,
@@ -92,10 +95,15 @@ def console(
     require("console")
     from replica.console import Settings
     from replica.console.server import StartupError, serve
+    from replica.datasets.content.sources import default_location, local_path
     from replica.metadata.storage.addresses import process_root
 
+    endpoints = with_local_default({"endpoints": endpoints}, create=True)["endpoints"]
+    if endpoints.startswith("local:") and local_path(default_location()) is not None:
+        data = (*data, default_location())
     settings = Settings(
-        endpoints=with_local_default({"endpoints": endpoints}, create=True)["endpoints"],
+        endpoints=endpoints,
+        data=data,
         prefix=prefix,
         artifacts=artifacts,
         shared_artifacts=shared_artifacts,

@@ -26,6 +26,7 @@ from replica.client.errors import (
     Unavailable,
 )
 from replica.console import actions, authentication, deletion, live_updates, run_actions
+from replica.console.artifacts.data_roots import DataRoots
 from replica.console.artifacts.root import ArtifactRoot
 from replica.console.artifacts.tree import RunTrees
 from replica.console.curves import CurveCache
@@ -39,6 +40,7 @@ from replica.console.pages import (
     cluster,
     compare,
     curve_data,
+    data,
     export,
     files,
     lineage,
@@ -68,6 +70,7 @@ ROUTES: Final[tuple[tuple[str, Handler], ...]] = (
     ("/artifacts", tables.artifacts),
     ("/artifacts/{id:int}", objects.show),
     ("/artifacts/{id:int}/files", files.browse),
+    ("/artifacts/{id:int}/data", data.show),
     ("/files/{id:int}", files.download),
     ("/experiments", tables.experiments),
     ("/experiments/{id:int}", objects.show),
@@ -98,6 +101,7 @@ def create_app(settings: Settings, *, connect: Connect = connect_async) -> Starl
     base = settings.base
     try:
         artifacts = ArtifactRoot(settings.artifacts or artifact_location(), shared=settings.shared_artifacts)
+        data_roots = DataRoots(artifacts, settings.data)
     except ContentError as error:
         raise InvalidArgument(str(error)) from None
     ui = None if settings.mlflow_ui is None else WebUi(find_build(settings.mlflow_ui))
@@ -109,6 +113,7 @@ def create_app(settings: Settings, *, connect: Connect = connect_async) -> Starl
     async def lifespan(app: Starlette) -> AsyncIterator[None]:
         app.state.visitors = visitors
         app.state.artifacts = artifacts
+        app.state.data_roots, app.state.analyst = data_roots, data.Analyst()
         app.state.trees = trees
         app.state.curves = CurveCache()
         app.state.settings = settings

@@ -39,6 +39,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """Other prefixes use the artifact root too, so a caller with a prefix gets only that prefix's directories."""
     mlflow_ui: str | None = None
     """Serve MLflow's web UI from the environment or package in this directory; if empty, from this environment."""
+    data: tuple[str, ...] = ()
+    """Directories or fsspec URLs, besides the artifact root, in which the data of versions may be read."""
 
     @property
     def base(self) -> str:

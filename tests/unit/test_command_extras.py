@@ -35,6 +35,7 @@ COMMANDS = {
 FEATURES = {
     "deploy.certificates:CertificateAuthority": ("certs", "security"),
     "replica.console.artifacts.s3:": ("data", "datasets"),
+    "replica.console.pages.data:_read_data": ("data", "explore-data"),
     "replica.dask_pool:DaskPool": ("dask", "many-hosts"),
     "replica.datasets.content.data:Data": ("data", "datasets"),
     "replica.datasets.content.file_store:_put": ("data", "datasets"),

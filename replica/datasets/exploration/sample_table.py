@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from replica.datasets.content import ContentError, Data
+from replica.datasets.content import ContentError, Data, File
 from replica.datasets.content.joins import SPLIT_COLUMNS
 from replica.datasets.content.manifest import PATH
 from replica.datasets.exploration.results import Unit
@@ -78,13 +78,22 @@ class SampleTable:
         for section in self._sections:
             yield from section.batches(columns, rows=BATCH_ROWS)
 
+    def spread_files(self, count: int) -> list[tuple[File, Any]]:
+        """Return evenly spaced files, each with its row. The first files of a directory would be of one class."""
+        table, files = self._files, self.data._base._by_name
+        rows = (
+            table.slice(each, 1)
+            for each in sorted({n * len(table) // count for n in range(count if len(table) else 0)})
+        )
+        return [(files[row.column(PATH)[0].as_py()], row) for row in rows]
+
     def take(self, positions: Iterable[int]) -> dict[int, dict[str, str | None]]:
         """Return some samples as text, reading no further than the last of them."""
         wanted, found, start = sorted(set(positions), reverse=True), {}, 0
         for batch in self.batches() if wanted else ():
             while wanted and wanted[-1] < start + len(batch):
                 row = batch.slice(wanted[-1] - start, 1)
-                found[wanted.pop()] = {name: _text(row.column(name)) for name in row.schema.names}
+                found[wanted.pop()] = {name: cell_text(row.column(name)) for name in row.schema.names}
             if not wanted:
                 break
             start += len(batch)
@@ -101,7 +110,8 @@ def _describe_files(data: Data) -> Any:
     return table.append_column(DIGEST, pa.array([file.digest for file in files], pa.string()))
 
 
-def _text(cell: Any) -> str | None:
+def cell_text(cell: Any) -> str | None:
+    """Return the value of an Arrow array of one element as a short text."""
     try:
         value = cell[0].as_py()
     except (ValueError, OverflowError):  # Python's times have no nanoseconds, and end with the year 9999

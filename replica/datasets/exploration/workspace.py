@@ -5,7 +5,6 @@ No name or value of the data ever becomes part of a query: columns are renamed `
 
 from __future__ import annotations
 
-import os
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -44,6 +43,7 @@ class Workspace:
         for chunk in _coalesced(samples.batches(distinct)):
             execute(f"INSERT INTO {table}", chunk)
             count += len(chunk)
+            pa.default_memory_pool().release_unused()
         return count
 
     def rows(self, query: str, *parameters: Any) -> list[tuple[Any, ...]]:
@@ -61,12 +61,15 @@ def open_workspace() -> Iterator[Workspace]:
     with tempfile.TemporaryDirectory(prefix="synod-data-") as directory:
         config: dict[str, Any] = {
             "memory_limit": MEMORY_LIMIT,
+            "temp_directory": directory,
             "threads": THREADS,
             "preserve_insertion_order": False,
             "autoinstall_known_extensions": False,
+            "allocator_flush_threshold": "16MB",
+            "allocator_bulk_deallocation_flush_threshold": "16MB",
         }
         try:
-            with duckdb.connect(os.path.join(directory, "samples.duckdb"), config=config) as connection:
+            with duckdb.connect(config=config) as connection:
                 connection.execute("SET enable_progress_bar = false")
                 yield Workspace(connection)
         except (duckdb.Error, pa.ArrowException) as error:
@@ -119,8 +122,8 @@ def _supported(column: Any) -> Any:
     return column if (kind := plain_type(column.type)) == column.type else column.cast(kind)
 
 
-def _coalesced(batches: Iterator[Any], bytes_min: int = 16 << 20) -> Iterator[Any]:
-    """Yield batches as tables of some size, because each statement is a transaction."""
+def _coalesced(batches: Iterator[Any], bytes_min: int = 8 << 20) -> Iterator[Any]:
+    """Yield batches as tables of some size, because each statement has a fixed cost."""
     held: list[Any] = []
     size = 0
     for batch in batches:

@@ -157,7 +157,7 @@ def _figure(example: Example, image: Array, rgb: tuple[int, int, int]) -> str:
         shape = np.maximum(image.shape[:2], np.minimum(heat.shape, THUMBNAIL_PIXELS))
         weights = _resized(heat, shape)[..., None] ** 2
         grey = _resized(image, shape).mean(axis=2, keepdims=True) * 0.55
-        pictures["its activation map"] = (grey + 0.9 * weights * (np.array(rgb) - grey)).astype(np.uint8)
+        pictures["its activation map"] = (grey + 0.75 * weights * (np.array(rgb) - grey)).astype(np.uint8)
     images = "".join(
         f"<img alt='{text}' src='data:image/png;base64,{base64.b64encode(_png(pixels)).decode()}'>"
         for text, pixels in pictures.items()

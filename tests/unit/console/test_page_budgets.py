@@ -16,6 +16,7 @@ PAGES = {
     "/artifacts": (27, ""),
     "/artifacts/{id:int}": (14, "/artifacts/{model}"),
     "/artifacts/{id:int}/files": (4, "/artifacts/{model}/files"),
+    "/artifacts/{id:int}/data": (12, "/artifacts/{model}/data"),
     "/files/{id:int}": (10, "/files/{run}?path=notes.txt"),
     "/experiments": (12, ""),
     "/experiments/{id:int}": (19, "/experiments/{experiment}"),
@@ -38,6 +39,7 @@ UNMETERED = {"/cluster", "/live", "/live.json"}
 @pytest.fixture(autouse=True)
 def home(tmp_path, monkeypatch):
     monkeypatch.setenv("SYNOD_HOME", str(tmp_path))
+    monkeypatch.setenv("SYNOD_DATA_CACHE", str(tmp_path / "cache"))
 
 
 def test_every_page_has_a_budget():

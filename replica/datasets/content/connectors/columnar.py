@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from typing import IO, Any
+from typing import IO, Any, Final
 
 import pyarrow as pa
 import pyarrow.dataset as ds
@@ -15,6 +15,8 @@ from replica.datasets.content.connectors.schemas import conform, decode_schema, 
 from replica.datasets.content.errors import NotATable
 from replica.datasets.content.formats import TableFile
 from replica.datasets.content.options import ReadOptions
+
+STREAMED_ROWS: Final = 1 << 17
 
 Opener = Callable[[IO[bytes]], tuple[Any, Iterator[Any]]]
 """Returns the schema and the batches of an open file."""
@@ -36,6 +38,9 @@ class Parquet:
     def batches(self, index: int, columns: list[str], condition: Any) -> Iterator[Any]:
         """See `FormatConnector`."""
         with self._files[index].open(seekable=True) as stream:
+            if condition is None and columns and (batches := _stream_large_groups(stream, columns)) is not None:
+                yield from batches
+                return
             fragment = ds.ParquetFileFormat().make_fragment(stream)
             # One row group at a time: a scan that reads ahead calls into Python, and can abort a process that exits.
             for group in fragment.split_by_row_group(condition, schema=self.schema):
@@ -58,6 +63,19 @@ class ArrowIpc:
         """See `FormatConnector`."""
         with self._files[index].open(seekable=True) as stream:
             yield from _open_ipc(stream)[1]
+
+
+def _stream_large_groups(stream: IO[bytes], columns: list[str]) -> Iterator[Any] | None:
+    """Decode row groups piece by piece, if one is too large to hold whole; otherwise return None."""
+    file = pq.ParquetFile(stream, pre_buffer=False)
+    groups = range(file.num_row_groups)
+    names = file.schema_arrow.names
+    # This reader takes a dot in a name for a path into a struct.
+    if not set(columns) <= set(names) or any("." in name for name in columns):
+        return None
+    if all(file.metadata.row_group(group).num_rows <= STREAMED_ROWS for group in groups):
+        return None
+    return (batch for group in groups for batch in file.iter_batches(STREAMED_ROWS, [group], columns))
 
 
 def _open_parquet(stream: IO[bytes]) -> tuple[Any, Iterator[Any]]:

@@ -2,15 +2,17 @@
 
 import doctest
 
+import pytest
+
 from tests.support.docs import DOCS
 
-GUIDE = DOCS / "how-to/datasets.md"
 
-
-def test_the_examples_of_the_guide_run():
+@pytest.mark.parametrize("name", ["datasets", "explore-data"])
+def test_the_examples_of_the_guide_run(name):
+    guide = DOCS / f"how-to/{name}.md"
     # Markdown's fences would be taken for output.
-    lines = [line for line in GUIDE.read_text(encoding="utf-8").splitlines() if line[:3] != "```"]
-    examples = doctest.DocTestParser().get_doctest("\n".join(lines), {}, GUIDE.name, str(GUIDE), 0)
+    lines = [line for line in guide.read_text(encoding="utf-8").splitlines() if line[:3] != "```"]
+    examples = doctest.DocTestParser().get_doctest("\n".join(lines), {}, guide.name, str(guide), 0)
     assert len(examples.examples) > 8
     report: list[str] = []
     results = doctest.DocTestRunner().run(examples, out=report.append)

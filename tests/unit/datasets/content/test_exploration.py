@@ -1,6 +1,6 @@
 """Profiles and diffs agree with direct computations, for tables, directories and packages."""
 
-import datetime
+import datetime as dt
 import decimal
 import random
 from collections import Counter
@@ -37,9 +37,9 @@ def test_a_profile_agrees_with_numpy(version):
 
 def test_every_arrow_type_is_profiled_and_compared(version):
     def table(n):
-        moment = datetime.datetime(2024, 1, n, tzinfo=datetime.UTC)
+        moment = dt.datetime(2024, 1, n, tzinfo=dt.UTC)
         values = [[n, 2], {"a": n}, b"\xff" * n, "x" * 500 + str(n), moment, moment.date(), n == 1, 1e300 * n]
-        values += [decimal.Decimal(n) / 4, datetime.timedelta(n), datetime.time(n), 2**62 + n]
+        values += [decimal.Decimal(n) / 4, dt.timedelta(n), dt.time(n), 2**62 + n]
         columns = {f"c{k}": pa.array([each, None]) for k, each in enumerate(values)}
         columns["category"] = pa.array([str(n), None]).dictionary_encode()
         columns["half"] = pa.array(np.array([n, np.nan], "f2"))

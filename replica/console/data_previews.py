@@ -1,0 +1,89 @@
+"""What the console shows of a version's samples: rows and images. All calls block."""
+
+from __future__ import annotations
+
+import base64
+import re
+from typing import Any, Final
+
+import msgspec
+
+from replica.datasets.content import Data
+from replica.datasets.content.manifest import PATH
+from replica.datasets.exploration.sample_table import DIGEST, SampleTable, cell_text
+
+SAMPLES: Final = 24
+COLUMNS_MAX: Final = 60
+IMAGE_BYTES_MAX: Final = 4 << 20
+PAGE_IMAGE_BYTES_MAX: Final = 16 << 20
+"""Images are part of the page, so that the manifest is read once and they are verified like any read."""
+
+_SIGNATURES: Final = {
+    "png": re.compile(rb"\x89PNG"),
+    "jpeg": re.compile(rb"\xff\xd8\xff"),
+    "gif": re.compile(rb"GIF8"),
+    "webp": re.compile(rb"RIFF....WEBP", re.DOTALL),
+    "bmp": re.compile(rb"BM....\0\0\0\0", re.DOTALL),
+}
+_IMAGE_SUFFIXES: Final = (".png", ".jpg", ".jpeg", ".gif", ".webp", ".bmp")
+
+
+class Cell(msgspec.Struct, frozen=True):
+    """A value as text, and as a ``data:`` URL if it is an image."""
+
+    text: str | None
+    image: str = ""
+
+
+class Preview(msgspec.Struct, frozen=True):
+    """The first rows of a table, or files from all over a directory."""
+
+    columns: list[str]
+    column_count: int
+    rows: list[list[Cell]]
+    is_gallery: bool
+    """True if the first cell of each row is an image file."""
+
+
+class _Images:
+    """Encodes images until the page's budget is spent."""
+
+    def __init__(self) -> None:
+        self._free = PAGE_IMAGE_BYTES_MAX
+
+    def fits(self, size: int) -> bool:
+        return size <= min(self._free, IMAGE_BYTES_MAX)
+
+    def encode(self, value: Any) -> str:
+        content = value.get("bytes") if isinstance(value, dict) else value
+        if not isinstance(content, bytes) or not self.fits(len(content)):
+            return ""
+        if kind := next((name for name, signature in _SIGNATURES.items() if signature.match(content)), ""):
+            self._free -= len(content)
+        return kind and f"data:image/{kind};base64,{base64.b64encode(content).decode()}"
+
+
+def preview(data: Data) -> Preview:
+    """Read some samples."""
+    samples, images = SampleTable(data), _Images()
+    names = [name for name in samples.schema.names if name != DIGEST]
+    shown, rows = names[:COLUMNS_MAX], []
+    if samples.unit == "files":
+        for file, row in samples.spread_files(SAMPLES):
+            cells = [Cell(cell_text(row.column(name))) for name in shown]
+            if file.name.lower().endswith(_IMAGE_SUFFIXES) and images.fits(file.size):
+                with data._base.open(file.name) as content:
+                    cells[shown.index(PATH)] = Cell(file.name, images.encode(content.read()))
+            rows.append(cells)
+        return Preview(shown, len(names), rows, is_gallery=any(cells[0].image for cells in rows))
+    for batch in samples.batches(shown):
+        numbers = range(min(len(batch), SAMPLES - len(rows)))
+        rows += [[_cell(column, images) for column in batch.slice(each, 1).columns] for each in numbers]
+        if len(rows) == SAMPLES:
+            break
+    return Preview(shown, len(names), rows, is_gallery=False)
+
+
+def _cell(column: Any, images: _Images) -> Cell:
+    may_be_image = "binary" in str(column.type)
+    return Cell(cell_text(column), images.encode(column[0].as_py()) if may_be_image else "")

@@ -1,0 +1,167 @@
+"""The console's page of a version's data: samples, profile, suspected cells, and the diff with another version."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Annotated, Any, Final, TypeVar
+
+import msgspec
+from starlette.exceptions import HTTPException
+from starlette.requests import Request
+from starlette.responses import Response
+
+from replica.console.artifacts.data_roots import DataRoots
+from replica.console.rendering import render_page
+from replica.datasets.content import ContentError, Data
+from replica.datasets.exploration import Diff, Profile, diff, profile
+from replica.datasets.exploration.lineage import recorded
+from replica.datasets.interfaces import MADE_BY, is_report
+from replica.extras import extra
+from replica.metadata import Artifact, AsyncMetadata
+from replica.metadata.model import PUBLISHED, PURGED
+
+REPORTS_MAX: Final = 200
+"""The newest dependants of a version are searched for its reports."""
+
+VERSIONS_MAX: Final = 100
+AUTOMATIC_BYTES_MAX: Final = 16 << 20
+"""A larger table is profiled only on request."""
+COMPUTED_BYTES_MAX: Final = 256 << 20
+
+Result = TypeVar("Result", Profile, Diff)
+
+
+class Suspects(msgspec.Struct, frozen=True):
+    """The part of an annotation of `synod data check` that is shown."""
+
+    wrong_cells: int
+    cells: list[tuple[Annotated[int, msgspec.Meta(ge=0)], str, Annotated[float, msgspec.Meta(ge=0, le=1)]]]
+    wrong_by_column: dict[str, int] = {}
+    details: list[tuple[str, str | None]] = []
+    violations: list[dict[str, Any]] = []
+    split: str = ""
+    verified: bool = False
+
+
+class Analyst:
+    """Computes profiles and diffs one at a time, which bounds their memory, and keeps them in the data cache."""
+
+    def __init__(self) -> None:
+        self._lock = asyncio.Lock()
+
+    async def compute(self, kind: type[Result], function: Callable[..., Result], *versions: Data) -> Result:
+        """Return the result of `profile` or `diff`. Raises `ContentError`."""
+        identity = repr([(each.name, each._identity, each.split_name) for each in versions])
+        key, cache = f"{kind.__name__} 1 of {hashlib.sha256(identity.encode()).hexdigest()}", versions[0].cache
+        if (note := cache.note(key)) is None:
+            async with self._lock:
+                if (note := cache.note(key)) is None:
+                    note = msgspec.json.encode(await asyncio.to_thread(function, *versions))
+                    cache.keep_note(key, note)
+        return msgspec.json.decode(note, type=kind)
+
+
+async def show(request: Request) -> Response:
+    """Show a version's data, as far as they are within reach, and the results that the data tools have recorded."""
+    metadata: AsyncMetadata = request.state.visitor.metadata
+    revision = await metadata.revision()
+    version = await metadata.get(request.path_params["id"], at=revision)
+    if not isinstance(version, Artifact) or not version.asset or version.state == PURGED:
+        raise HTTPException(404, "Only a version has data")
+    split, other = (request.query_params.get(name, "") for name in ("split", "with"))
+    asset = (version.name or "").rpartition("@")[0]
+    reports = await _read_reports(metadata, version, revision)
+    siblings = await metadata.versions(asset, at=revision) if version.version else []
+    profiles = [each for each in _results(reports, Profile) if each.split == split]
+    diffs = [each for each in _results(reports, Diff) if each.split == split and each.after == version.name]
+    values: dict[str, Any] = {
+        "profile": next(iter(profiles), None),
+        "diff": next((each for each in diffs if other in {"", each.before}), None),
+        "preview": None,
+        "splits": [],
+        "may_profile": False,
+        "problem": "",
+    }
+    try:
+        await _read_data(request, version, revision, values)
+    except (ContentError, ImportError, OSError) as error:
+        values["problem"] = str(error)
+    return render_page(
+        request,
+        "data.html",
+        title=f"Data of {version.label}",
+        of=version,
+        experiment=None,
+        split=split,
+        other=other,
+        versions=[
+            each.name for each in siblings[::-1][:VERSIONS_MAX] if each.id != version.id and each.state != PURGED
+        ],
+        suspects=_suspects(reports, split),
+        at="",
+        revision=revision,
+        **values,
+    )
+
+
+async def _read_data(request: Request, version: Artifact, revision: int, values: dict[str, Any]) -> None:
+    """Add to the page's values what needs the data themselves."""
+    with extra("data"):
+        from replica.console.data_previews import preview
+
+    analyst: Analyst = request.app.state.analyst
+    split, other = (request.query_params.get(name, "") for name in ("split", "with"))
+    data = await _open(request, version, revision)
+    values["splits"] = list(await asyncio.to_thread(lambda: data.splits))
+    data = await asyncio.to_thread(data.split, split) if split else data
+    size = await asyncio.to_thread(_bytes_to_read, data)
+    values["preview"] = await asyncio.to_thread(preview, data)
+    if values["profile"] is None and size <= COMPUTED_BYTES_MAX:
+        values["may_profile"] = True
+        if size <= AUTOMATIC_BYTES_MAX or "profile" in request.query_params:
+            values["profile"] = await analyst.compute(Profile, profile, data)
+    if other and values["diff"] is None:
+        before = await _open(request, other, revision)
+        before = await asyncio.to_thread(before.split, split) if split else before
+        if max(size, await asyncio.to_thread(_bytes_to_read, before)) > COMPUTED_BYTES_MAX:
+            raise ContentError(f"these versions are too large to compare here: run synod data diff {other} {data.name}")
+        values["diff"] = await analyst.compute(Diff, diff, before, data)
+
+
+async def _open(request: Request, version: Artifact | str, revision: int) -> Data:
+    metadata: AsyncMetadata = request.state.visitor.metadata
+    roots: DataRoots = request.app.state.data_roots
+    data = await metadata.open(version, at=revision)
+    await roots.require(data, metadata.backend, revision)
+    return data
+
+
+def _bytes_to_read(data: Data) -> int:
+    """Return the size of a version's tables. Other files are not read."""
+    parts = [each for each in data.parts.values() or [data] if each.artifact.uri and not is_report(each.artifact)]
+    return sum(file.size for each in parts if each.is_table for file in each.files)
+
+
+async def _read_reports(metadata: AsyncMetadata, version: Artifact, revision: int) -> list[Artifact]:
+    """Return the published results of the data tools, newest first."""
+    edges = await metadata.edges(version, at=revision)
+    ids = sorted(edge.target for edge in edges if edge.kind == "dependency" and edge.source == version.id)
+    found = await metadata.objects_at(ids[-REPORTS_MAX:], revision)
+    return [each for each in found[::-1] if isinstance(each, Artifact) and each.state == PUBLISHED and is_report(each)]
+
+
+def _results(reports: Sequence[Artifact], kind: type[Result]) -> list[Result]:
+    return [result for each in reports if (result := recorded(each, kind)) is not None]
+
+
+def _suspects(reports: Sequence[Artifact], split: str) -> tuple[Artifact, Suspects] | None:
+    for report in reports:
+        with suppress(msgspec.ValidationError):
+            if report.custom[MADE_BY] == "synod data check":
+                found = msgspec.convert(report.custom, Suspects)
+                if split in {"", found.split}:
+                    return report, found
+    return None

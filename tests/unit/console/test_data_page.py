@@ -1,0 +1,60 @@
+"""The page of a version's data shows samples and results, and reads nothing outside the console's locations."""
+
+import base64
+
+import pytest
+
+PNG = b"\x89PNG not really"
+
+
+@pytest.fixture(autouse=True)
+def home(tmp_path, monkeypatch):
+    monkeypatch.setenv("SYNOD_HOME", str(tmp_path))
+    monkeypatch.setenv("SYNOD_DATA_CACHE", str(tmp_path / "cache"))
+    monkeypatch.setenv("SYNOD_DATA_FOLDER", str(tmp_path / "artifacts"))
+
+
+async def publish(console, name="t", kind="dataset", **arguments):
+    return await console.md.publish(await console.md.draft(kind, name, **arguments))
+
+
+async def page(console, version, **parameters):
+    response = await console.get(f"/artifacts/{version.id}/data", params=parameters)
+    assert response.status_code == 200
+    return response.text
+
+
+async def test_rows_profile_diff_and_suspected_cells_are_shown_as_text(console):
+    await publish(console, data={"id": [1, 2], "label": ["old", "b"]}, key="id")
+    version = await publish(console, data={"id": [1, 2], "label": ["<script>", "b"]}, key="id")
+    found = {"made_by": "synod data check", "wrong_cells": 1, "cells": [[1, "label", 0.9]], "details": [["b", "<c>"]]}
+    await publish(console, "errors", "annotation", of=[version], properties=found)
+    await publish(console, "broken", "annotation", of=[version], properties=found | {"cells": 1, "profile": []})
+    text = await page(console, version, **{"with": "t@1.0.0"})
+    for part in ("<td>&lt;script&gt;</td>", "2 rows, 0 duplicates", "<del>old</del>", "<ins>&lt;c&gt;</ins>"):
+        assert part in text
+    assert "<script>" not in text
+    assert f"/artifacts/{version.id}/data" in (await console.get(f"/artifacts/{version.id}")).text
+    assert "has no split" in await page(console, version, split="x")
+
+
+async def test_images_are_shown_by_split(console, tmp_path):
+    for name in ("train/cat/1.png", "train/dog/2.png", "test/cat/3.png"):
+        (tmp_path / "images" / name).parent.mkdir(parents=True)
+        (tmp_path / "images" / name).write_bytes(PNG)
+    version = await publish(console, data=tmp_path / "images", copy=True)
+    assert "1 sample of <b>test</b> can also be found in <b>train</b>" in await page(console, version)
+    assert (await page(console, version, split="train")).count(
+        f"image/png;base64,{base64.b64encode(PNG).decode()}"
+    ) == 2
+
+
+async def test_data_outside_the_locations_are_not_read(console, tmp_path):
+    (secret := tmp_path / "secret.csv").write_text("a,b\nclassified,1\n")
+    (linked := tmp_path / "artifacts/linked").mkdir(parents=True)
+    (linked / "t.csv").symlink_to(secret)
+    outside, inside = await publish(console, data=secret), await publish(console, data={"a": ["x"]})
+    texts = [await page(console, each) for each in (outside, await publish(console, data=linked))]
+    texts += [await page(console, await console.md.package("p", [outside]))]
+    texts += [await page(console, inside, **{"with": outside.name})]
+    assert all("Not everything can be shown" in text and "classified" not in text for text in texts)
