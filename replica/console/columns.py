@@ -24,8 +24,9 @@ from replica.metadata.model import (
     now_ms,
 )
 from replica.metadata.objects.tags import NOTE
-from replica.metadata.query.filters import NAMESPACES, Field
+from replica.metadata.query.filters import NAMESPACES
 from replica.metadata.query.plan import NO_RELATED_DATA, RelatedData, field_getter, parse_order
+from replica.metadata.query.syntax import Field
 
 SELECTED_MAX: Final = 30
 
@@ -58,6 +59,12 @@ INTERNAL_FIELDS: Final = (
 
 UNLISTED_FIELDS: Final = (f"metrics.{SYSTEM_METRICS}", f"tags.{SYSTEM_TAGS}")
 """Prefixes of columns that are offered, but hidden by default."""
+
+
+class SpelledNumber(float):
+    """A parameter that is computed with as a number, and displayed as it was logged."""
+
+    text: str
 
 
 class Column(msgspec.Struct, frozen=True, kw_only=True):
@@ -124,7 +131,7 @@ def available_columns(
                 values.setdefault(name, []).append(value)
         for name, some in values.items():
             if not is_internal(field := f"{namespace}.{name}"):
-                numeric = all(type(each) in {int, float} for each in some) if some else declared[name]
+                numeric = all(type(each) in {int, float, SpelledNumber} for each in some) if some else declared[name]
                 varies = any(each != some[0] for each in some)
                 columns.append(Column(field=field, name=name, numeric=numeric, used=len(some), varies=varies))
     provenance = Counter(f"properties.{name}" for each in items if each.type == RUN_TYPE for name in each.properties)

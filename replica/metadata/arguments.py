@@ -9,6 +9,7 @@ import json
 import os
 import re
 from collections.abc import Iterable, Mapping
+from numbers import Integral
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -17,12 +18,16 @@ from replica.client import arguments
 from replica.client.errors import InvalidArgument
 from replica.kv.operations import REVISION_MAX
 from replica.metadata.errors import InvalidValue
-from replica.metadata.model import Ref
+from replica.metadata.identifiers import is_external_run_id, padded_native_id
+from replica.metadata.model import SERIAL_BITS, Ref
 
 T = TypeVar("T")
 
 JSON_DEPTH_MAX: Final = 500
 """Maximum nesting of a JSON value, which must still be decodable when the call stack is deep."""
+
+NUMBER: Final = re.compile(r"#?([0-9]{1,18})")
+"""An id, or the serial number that the console shows."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 
@@ -36,7 +41,9 @@ def as_int(value: object, what: str, *, least: int = 0, most: int = REVISION_MAX
 
 
 def id_of(ref: Ref) -> int:
-    """Return the id of an object, or the id itself. Raises `InvalidValue`."""
+    """Return the id of an object, or the id itself, also from decimal or hexadecimal text. Raises `InvalidValue`."""
+    if isinstance(ref, str) and (spelled := spelled_id(ref)):
+        return spelled
     identity = ref if isinstance(ref, int) or hasattr(ref, "__index__") else getattr(ref, "id", None)
     try:
         return as_int(identity, "an id", least=1)
@@ -44,16 +51,33 @@ def id_of(ref: Ref) -> int:
         raise InvalidValue(f"expected an object or its id, not a value of type {type(ref).__name__}") from None
 
 
-def run_id_of(ref: Ref | str) -> int:
-    """Like `id_of`, and accept an id as text, as a flag, a file or the environment gives it. Raises `InvalidValue`."""
-    if not isinstance(ref, str):
+def spelled_id(text: str) -> int | None:
+    """Return the id that a text spells in full, as a flag, a file or the environment gives it."""
+    text = text.strip().lower()
+    number = int(match[1]) if (match := NUMBER.fullmatch(text)) else padded_native_id(text)
+    return number if number and number >> SERIAL_BITS else None
+
+
+def needs_lookup(ref: object) -> bool:
+    """Return True for a reference that only the store can turn into an id: other text, or a number below all ids."""
+    if isinstance(ref, str):
+        return spelled_id(ref) is None
+    return not isinstance(ref, bool) and isinstance(ref, Integral) and 0 < int(ref) < 1 << SERIAL_BITS
+
+
+def run_id_of(ref: Ref) -> int | str:
+    """Return a run's id, or if only the store knows that, ``#number`` or MLflow's id. Raises `InvalidValue`."""
+    if not needs_lookup(ref):
         return id_of(ref)
-    if re.fullmatch(r"[1-9][0-9]{0,17}", ref.strip()) is None:
+    text = str(ref).strip().lower()
+    if match := NUMBER.fullmatch(text):
+        return f"#{match[1]}"
+    if not is_external_run_id(text):
         raise InvalidValue(
-            f"{ref[:80]!r} is not the id of a run, which is a number. To resume by a name of your choice, use "
-            "start_run(key=...)"
+            f"{str(ref)[:80]!r} is not the id of a run, which is a number or 32 hexadecimal digits. To resume by a "
+            "name of your choice, use start_run(key=...)"
         )
-    return int(ref)
+    return text
 
 
 def as_tuple(value: Iterable[T], what: str) -> tuple[T, ...]:

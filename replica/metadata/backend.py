@@ -7,10 +7,13 @@ from typing import Protocol
 from replica.client import AsyncStore
 from replica.metadata.assets.aliases import AliasStore
 from replica.metadata.assets.models import ModelStore
+from replica.metadata.assets.promotion_log import PromotionLog
+from replica.metadata.assets.promotions import PromotionStore
 from replica.metadata.assets.references import Resolver
 from replica.metadata.assets.renaming import AssetRenamer
 from replica.metadata.assets.versions import AssetStore
-from replica.metadata.metrics.conversion import ChunkConverter
+from replica.metadata.metrics.appender import Appender
+from replica.metadata.metrics.chunks import ChunkStore
 from replica.metadata.metrics.merger import Merger
 from replica.metadata.metrics.points import PointStore
 from replica.metadata.metrics.series import SeriesReader
@@ -35,11 +38,12 @@ class Backend:
         self.reader = ObjectReader(db, self.types)
         self.writer = ObjectWriter(db, self.types)
         self.files = self.writer.files
-        self.tags = TagStore(db)
-        self.assets = AssetStore(db, self.types, self.reader, self.writer)
+        log = self.promotion_log = PromotionLog(db, self.reader)
+        self.tags = TagStore(db, log.record_stage_tag)
+        self.assets = AssetStore(db, self.types, self.reader, self.writer, log)
         self.resolver = Resolver(db, self.types, self.reader, self.assets)
-        self.aliases = AliasStore(db, self.assets, self.resolver)
-        self.renamer = AssetRenamer(db, self.assets, self.aliases)
+        self.aliases = AliasStore(db, self.assets, self.resolver, log)
+        self.renamer = AssetRenamer(db, self.assets, self.aliases, log)
         self.models = ModelStore(
             db,
             self.types,
@@ -49,15 +53,18 @@ class Backend:
             assets=self.assets,
             aliases=self.aliases,
             renamer=self.renamer,
+            log=log,
         )
-        self.summaries = SummaryStore(db)
-        self.series = SeriesReader(db, self.summaries.tails)
-        self.merger = Merger(db, self.summaries)
-        self.converter = ChunkConverter(db, self.summaries)
-        self.point_space = PointSpace(db, self.summaries)
-        self.points = PointStore(db, self.summaries, self.series, self.merger)
-        self.truncator = PointTruncator(db, self.points, self.summaries, self.merger, self.converter)
-        self.deleter = ObjectDeleter(db, self.types, self.writer, self.tags, self.summaries)
+        self.promotions = PromotionStore(db, log, self.assets, self.aliases, self.models)
+        self.chunks = ChunkStore(db)
+        self.summaries = SummaryStore(db, self.chunks.summarized_revision)
+        self.series = SeriesReader(db, self.summaries.tails, self.chunks)
+        self.merger = Merger(db, self.summaries.tails)
+        self.appender = Appender(db, self.chunks, self.summaries, self.series, self.merger)
+        self.point_space = PointSpace(db)
+        self.points = PointStore(db, self.appender, self.summaries, self.series, self.chunks)
+        self.truncator = PointTruncator(db, self.points, self.merger, self.chunks)
+        self.deleter = ObjectDeleter(db, self.types, self.writer, self.tags, self.point_space)
 
 
 class BackendOwner(Protocol):

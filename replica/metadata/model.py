@@ -9,12 +9,13 @@ Timestamps are the writer's wall clock in milliseconds since 1970, and are infor
 
 from __future__ import annotations
 
+import re
 import time
 from typing import Any, Final, Literal, TypeAlias
 
 import msgspec
 
-from replica.metadata.rendering import tables
+from replica.metadata import display
 
 Kind: TypeAlias = Literal["artifact", "execution", "context"]
 KINDS: Final[tuple[Kind, ...]] = ("artifact", "execution", "context")
@@ -73,6 +74,9 @@ SCHEDULED: Final = "mlflow.scheduled"
 ARTIFACT_URI: Final = "mlflow.artifact_uri"
 """The custom property with a run's artifact URI or an experiment's artifact location, unless that is the default."""
 
+LATE_PROPERTY: Final = RESERVED + "late_attempt"
+"""The custom property of an output that arrived after its attempt's successor: the start time of that attempt."""
+
 MODEL_STAGE_TAG: Final = RESERVED + "stage"
 """The tag of a model version that is in staging or production."""
 
@@ -112,6 +116,9 @@ TYPES_MAX: Final = (1 << 13) - 1
 
 SERIAL_BITS: Final = 40
 """An id is ``type number << SERIAL_BITS | serial number``, so the objects of a type form one key range."""
+
+EXTERNAL_RUN_ID: Final = re.compile(r"(?!0{16})[0-9a-f]{32}")
+"""An external id by which MLflow's API knows a run."""
 
 
 Best: TypeAlias = Literal["min", "max"]
@@ -161,7 +168,7 @@ class Object(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     def __repr__(self) -> str:
         state = getattr(self, "state", "")
-        return tables.object_repr(type(self).__name__, self.label, self.id, state, self.properties)
+        return display.object_repr(type(self).__name__, self.label, self.id, state, self.properties)
 
 
 class Artifact(Object, frozen=True, kw_only=True, omit_defaults=True, tag_field="k", tag="a"):
@@ -193,6 +200,11 @@ class Execution(Object, frozen=True, kw_only=True, omit_defaults=True, tag_field
         """Always ``"execution"``."""
         return "execution"
 
+    @property
+    def mlflow_id(self) -> str:
+        """The 32 hexadecimal digits by which MLflow's API knows it: its external id, or else its padded id."""
+        return match[0] if (match := EXTERNAL_RUN_ID.fullmatch(self.external_id or "")) else f"{self.id:032x}"
+
 
 class Context(Object, frozen=True, kw_only=True, omit_defaults=True, tag_field="k", tag="c"):
     """A group of artifacts and executions, such as an experiment or a project. Contexts may have parents."""
@@ -204,8 +216,8 @@ class Context(Object, frozen=True, kw_only=True, omit_defaults=True, tag_field="
 
 
 AnyObject: TypeAlias = Artifact | Execution | Context
-Ref = Artifact | Execution | Context | int
-"""An object or its id."""
+Ref = Artifact | Execution | Context | int | str
+"""An object, its id, or a text that `AsyncMetadata.lookup` accepts."""
 
 
 class Asset(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -315,6 +327,51 @@ class AuditRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     attempt: int = 0
     revision: int = 0
     """The commit revision, which orders the log; not stored."""
+    promoted: tuple[str, ...] = ()
+    """The aliases that it moved or removed, and as ``MODEL/STAGE`` the stages that a version entered or left."""
+
+
+class StageChange(msgspec.Struct, frozen=True):
+    """The version of a model with this number went from one stage to another."""
+
+    version: int
+    before: str
+    after: str
+
+
+class Promotion(msgspec.Struct, frozen=True, kw_only=True):
+    """One move of an alias or a stage. A stage points at its newest version, which MLflow's clients load."""
+
+    name: str
+    """The alias, or the name of the stage's model."""
+    stage: str | None = None
+    before: int | None = None
+    after: int | None = None
+    """The ids of the targets; None if there was none."""
+    before_name: str = ""
+    after_name: str = ""
+    """What the targets are called now, such as ``classifier@3``."""
+    revision: int = 0
+    time_ms: int = 0
+    actor: str = ""
+    action: str = ""
+    """That of the audit record, such as ``alias``, ``log model`` or ``rollback``."""
+    changes: tuple[StageChange, ...] = ()
+    """For a stage, all versions that entered or left it."""
+    gap: bool = False
+    """True in place of one or more moves that an earlier release made, and did not record. Their actor and time are
+    unknown, and ``revision`` may be later than the last of them."""
+
+    @property
+    def label(self) -> str:
+        """The alias, or ``MODEL/STAGE``, as in the audit log."""
+        return self.name if self.stage is None else f"{self.name}/{self.stage}"
+
+    @property
+    def description(self) -> str:
+        """The action and the changes of stages, for display."""
+        changes = ", ".join(f"v{change.version} {change.before} → {change.after}" for change in self.changes)
+        return "not recorded" if self.gap else f"{self.action}: {changes}" if changes else self.action
 
 
 class Change(msgspec.Struct, frozen=True, kw_only=True):
@@ -333,6 +390,17 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
 def is_deleted(found: Object) -> bool:
     """Return True if a run, an experiment or a logged model is soft-deleted."""
     return DELETED_PROPERTY in found.custom
+
+
+def asset_name_of(version: Artifact) -> str:
+    """Return the name of a version's asset; empty for any other artifact."""
+    return (version.name or "").rpartition("@")[0] if version.asset else ""
+
+
+def late_attempt(output: Artifact) -> int:
+    """Return an output's `LATE_PROPERTY`, or 0 if it arrived in order."""
+    time_ms = output.custom.get(LATE_PROPERTY)
+    return time_ms if isinstance(time_ms, int) else 0
 
 
 def end_time_of(run: Execution) -> int | None:

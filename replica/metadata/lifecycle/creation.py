@@ -5,18 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 
-import msgspec
-
 from replica.metadata.backend import Backend
 from replica.metadata.errors import NotFound
-from replica.metadata.lifecycle.experiments import ensure_experiment
+from replica.metadata.lifecycle.experiments import ensure_experiment, experiments_of
 from replica.metadata.lifecycle.records import Begin
 from replica.metadata.lifecycle.states import write_run
-from replica.metadata.model import (
-    EXPERIMENT,
-    RUNNING,
-    Execution,
-)
+from replica.metadata.lifecycle.trash import revive_experiments
+from replica.metadata.model import EXPERIMENT, RUNNING, Execution, is_deleted
 from replica.metadata.objects.writer import new_object
 from replica.metadata.storage.transaction import TransactionBuilder
 
@@ -58,23 +53,28 @@ async def create_run(
             properties=begin.properties,
             custom=begin.custom,
             state=RUNNING,
+            create_time_ms=begin.time_ms,
         )
-        created = msgspec.structs.replace(created, create_time_ms=begin.time_ms or created.create_time_ms)
         await write_run(backend, txn, None, created, lease=lease)
         for role, artifact in begin.inputs:
             await backend.types.expect_kind(artifact, "artifact")
             await backend.writer.link(txn, "input", artifact, created.id, role)
-        for each in begin.contexts:
-            context = await ensure_experiment(backend, txn, each, experiments[each]) if isinstance(each, str) else each
+        contexts = [
+            await ensure_experiment(backend, txn, each, experiments[each]) if isinstance(each, str) else each
+            for each in begin.contexts
+        ]
+        await revive_experiments(backend, txn, contexts)
+        for context in contexts:
             await backend.types.expect_kind(context, "context")
             await backend.writer.link(txn, "member", created.id, context)
         if begin.parent is not None:
             parent = await _parent(backend, txn, begin.parent)
             await backend.types.expect_kind(parent, "execution")
             await backend.writer.link(txn, "part", created.id, parent)
-        for tag, value in begin.tags.items():
-            if value is not None:
-                backend.tags.write_tag(txn, created.id, tag, None, value)
+            for inherited in await experiments_of(backend, txn, parent) if begin.inherits_experiments else ():
+                if inherited.id not in contexts and not is_deleted(inherited):
+                    await backend.writer.link(txn, "member", created.id, inherited.id)
+        await backend.tags.write_tags(txn, created.id, begin.tags)
         if extend is not None:
             extend(txn, created.id)
         return created

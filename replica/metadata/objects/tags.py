@@ -6,15 +6,15 @@ key, so writers of different tags do not conflict.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Final
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Final, TypeVar
 
 import msgspec
 
 from replica.client import KeyValue
 from replica.metadata.arguments import as_dict, as_text, id_of
 from replica.metadata.errors import InvalidValue
-from replica.metadata.model import NAME_BYTES_MAX, Ref
+from replica.metadata.model import MODEL_STAGE_TAG, NAME_BYTES_MAX, Ref
 from replica.metadata.storage.codec import encode
 from replica.metadata.storage.database import Database
 from replica.metadata.storage.keys import validate_text
@@ -32,15 +32,25 @@ PROMPT_CHARACTERS_MAX: Final = 100_000
 TAGS_MAX: Final = 64
 """Maximum number of tags in one call."""
 
+V = TypeVar("V")
+
+TRANSACTION_TAGS: Final = 40
+"""Tags in one transaction. Each takes up to four operations, and up to 80 kB."""
+
+TRANSACTION_CHARACTERS: Final = 200_000
+
 _tags = msgspec.msgpack.Decoder(tuple[str, str])
 decode_tag_pair: Final = _tags.decode
 
 
 class TagStore:
-    """Reads and writes tags."""
+    """Reads and writes tags. ``on_stage`` adds to each transaction that changes the tag of a model's stage."""
 
-    def __init__(self, db: Database) -> None:
+    def __init__(
+        self, db: Database, on_stage: Callable[[TransactionBuilder, int, str | None, str | None], Awaitable[None]]
+    ) -> None:
         self._db, self._keys = db, db.keys
+        self._on_stage = on_stage
 
     async def tag(self, ref: Ref, tags: Mapping[str, str | None]) -> None:
         """Set tags of an object in any state. None removes a tag, and tags that are not given stay.
@@ -54,13 +64,30 @@ class TagStore:
 
         async def build(txn: TransactionBuilder) -> None:
             await txn.require_object(self._keys, identity)
-            for name, value in wanted.items():
-                before = decode_tag(await txn.get(self._keys.tag(identity, name)))
-                if before != value:
-                    self.write_tag(txn, identity, name, before, value)
-                    txn.touched[identity] = None
+            await self.write_tags(txn, identity, wanted)
 
         await self._db.transact("tag", build, prefetch=[self._keys.tag(identity, name) for name in wanted])
+
+    async def write_tags(self, txn: TransactionBuilder, identity: int, tags: Mapping[str, str | None]) -> None:
+        """Add the tags that differ to a transaction; None removes one. They must fit, as one of `split_tags` does."""
+        keys = {} if identity in txn.created else {name: self._keys.tag(identity, name) for name in tags}
+        await txn.prefetch(keys.values())
+        for name, value in tags.items():
+            before = decode_tag(await txn.get(keys[name])) if keys else None
+            if before != value:
+                self.write_tag(txn, identity, name, before, value)
+                txn.touched[identity] = None
+                if name == MODEL_STAGE_TAG and keys:
+                    await self._on_stage(txn, identity, before, value)
+
+    async def write_first(self, txn: TransactionBuilder, identity: int, tags: Mapping[str, str | None]) -> None:
+        """Add as many of any number of tags to a transaction as fit."""
+        await self.write_tags(txn, identity, split_tags(tags)[0])
+
+    async def write_others(self, identity: int, tags: Mapping[str, str | None]) -> None:
+        """Write the tags that `write_first` left, after its transaction has committed."""
+        for batch in split_tags(tags)[1:]:
+            await self.tag(identity, batch)
 
     def write_tag(
         self, txn: TransactionBuilder, identity: int, name: str, before: str | None, after: str | None
@@ -84,6 +111,19 @@ class TagStore:
         """Return the tags of many objects at a revision."""
         read = await self._db.fetch_prefixes([self._keys.tags_of(each) for each in ids], revision)
         return {each: decode_tags(items) for each, items in zip(ids, read, strict=True)}
+
+
+def split_tags(tags: Mapping[str, V]) -> list[dict[str, V]]:
+    """Split tags or parameters into at least one batch, each of which fits a transaction."""
+    batches: list[dict[str, V]] = [{}]
+    size = 0
+    for name, value in tags.items():
+        if len(batches[-1]) == TRANSACTION_TAGS or size > TRANSACTION_CHARACTERS:
+            batches.append({})
+            size = 0
+        batches[-1][name] = value
+        size += len(str(value))
+    return batches
 
 
 def decode_tags(items: Sequence[KeyValue]) -> dict[str, str]:

@@ -130,7 +130,7 @@ class GarbageCollector:
         self, policy: Policy, expired_ms: int | None, report: Deletion, progress: Progress
     ) -> None:
         """Delete the traces that have expired or lost their experiment, and remove the files that no trace names."""
-        from replica.metadata.traces.retention import TraceDeleter
+        from replica.metadata.space.traces import TraceDeleter
         from replica.metadata.traces.store import open_traces
 
         traces = await open_traces(self._backend, policy.roots[0], policy.storage_options)
@@ -157,10 +157,10 @@ class GarbageCollector:
         async for obj in self._objects(lambda typedef: typedef.kind == "execution" or typedef.name in names, revision):
             if (deleted_ms := _deleted_ms(obj)) is None:
                 continue
-            if policy.before_ms is None or deleted_ms <= policy.before_ms:
-                due.append(obj.id)
-            else:
+            if policy.before_ms is not None and deleted_ms > policy.before_ms:
                 report.kept[obj.id] = f"{obj.label} was marked as deleted within the grace period"
+            else:
+                due.append(obj.id)
         return due
 
     async def _superseded(self, keep: int, pattern: str | None, revision: int) -> list[int]:
@@ -200,7 +200,7 @@ class GarbageCollector:
 
     async def _list_uploads(self, policy: Policy, report: Deletion) -> dict[bytes, Garbage]:
         """Return every upload in this store's directories of the roots, as it would be if it were unregistered."""
-        from replica.metadata.space.file_storage import StoredDirectory
+        from replica.metadata.storage.file_storage import StoredDirectory
 
         uploads: dict[bytes, Garbage] = {}
         for store in filter(None, (await self._backend.files.identity.read(), *policy.adopt)):

@@ -73,7 +73,7 @@ class _Tally:
             "file records": (keys.registrations, keys.references, keys.releases),
             "traces": (keys.traces, keys.trace_ids, keys.trace_links, keys.trace_root, keys.trace_terms),
             "audit": (keys.audit,),
-            "history": (keys.past_states,),
+            "history": (keys.past_states, keys.promotions),
             "tombstones": (keys.tombstones, keys.condemnations),
         }
         self._keys, self._categories = keys, {family: name for name, some in categories.items() for family in some}
@@ -143,7 +143,7 @@ class _Tally:
 
     async def _files_of(self, group: list[tuple[FilePath, Artifact]]) -> list[tuple[Artifact, int]]:
         """Return the size of each file of a group, with one artifact that needs it."""
-        from replica.metadata.space.file_storage import StoredDirectory
+        from replica.metadata.storage.file_storage import StoredDirectory
 
         group.sort(key=lambda pair: pair[1].created)
         (path, oldest), errors = group[0], self._usage.garbage.errors

@@ -33,9 +33,6 @@ FIRST_LAYOUT: Final = 1
 PREFIX_BYTES_MAX: Final = 40
 PLAIN_BYTES_MAX: Final = 96
 
-WINDOW_STEPS: Final = 4096
-"""A chunk of metric points never crosses a multiple of this number of steps."""
-
 MLFLOW_WRITER: Final = (1 << 64) - 2
 """The writer number that all servers of MLflow's API share."""
 
@@ -132,6 +129,7 @@ class Keys:
         self.renamings = content + b"l/"
         self.drafts = content + b"d/"
         self.aliases = content + b"s/"
+        self.promotions = content + b"A/"
         self.tombstones = content + b"z/"
         self.running = content + b"q/"
         self.liveness = content + b"r/"
@@ -267,6 +265,18 @@ class Keys:
         """Prefixes that cover the aliases that start with a text, and all aliases that are hashed."""
         return [self.aliases + b"=" + text.encode()[:PLAIN_BYTES_MAX], self.aliases + b"#"]
 
+    def promotions_of(self, asset: int) -> bytes:
+        """The prefix of the histories of an asset's aliases and stages. Those of other aliases are under asset 0."""
+        return self.promotions + hexadecimal(asset) + b"/"
+
+    def promotion_history(self, asset: int, name: str, *, is_stage: bool) -> bytes:
+        """The prefix of the moves of one alias or stage."""
+        return self.promotions_of(asset) + (b"s" if is_stage else b"a") + encode_text(name) + b"\x00"
+
+    def promotion(self, history: bytes, hint: int) -> bytes:
+        """One move; ``hint`` is the revision that its transaction read."""
+        return history + hexadecimal(hint)
+
     def tombstone(self, identity: int) -> bytes:
         """Marks an object as purged."""
         return self.tombstones + hexadecimal(identity)
@@ -332,6 +342,9 @@ class Keys:
     def rows_of(self, owner: int) -> bytes:
         return self.rows + hexadecimal(owner) + b"/"
 
+    def name_list(self, owner: int, digest: bytes) -> bytes:
+        return self.name_lists_of(owner) + digest
+
     def name_lists_of(self, owner: int) -> bytes:
         return self.name_lists + hexadecimal(owner) + b"/"
 
@@ -342,6 +355,14 @@ class Keys:
     def columns_of(self, owner: int, name: str | None = None) -> bytes:
         begin = self.columns + hexadecimal(owner) + b"/"
         return begin if name is None else begin + encode_text(name) + b"\x00"
+
+    def sequence(self, owner: int, name: str, origin: bytes) -> bytes:
+        """The prefix of a metric's columns that are `CONVERTED`, or `MERGED`."""
+        return self.columns_of(owner, name) + origin
+
+    def metric_in(self, key: bytes) -> bytes:
+        """The part of the key of a chunk, column or summary that identifies its owner and metric."""
+        return key[len(self.metrics) :].partition(b"\x00")[0]
 
     def envelope(self, sequence: bytes) -> bytes:
         """The envelope of the sequence of columns with this prefix."""
@@ -401,6 +422,10 @@ class Keys:
         begin = self.value_index(type_number(owner), field)
         return begin + encode_value(value) + hexadecimal(owner) + hexadecimal(writer)
 
+    def tagged_with(self, number: int, name: str, value: str) -> bytes:
+        """The prefix of the index entries of a type's objects that have a tag with this value."""
+        return self.value_index(number, f"tag:{name}") + encode_value(value)
+
     def origin(self, source: str, identity: str) -> bytes:
         """Maps an object's id in the source of an import to its id here."""
         return self.origins + encode_text(f"{source}:{identity}")
@@ -412,11 +437,6 @@ class Keys:
     def audit_record(self, hint: int, identity: int) -> bytes:
         """An audit record; ``hint`` is a revision before its commit."""
         return self.audit + hexadecimal(hint) + hexadecimal(identity)
-
-
-def window_of(chunk: bytes) -> int:
-    """Return the window of a chunk of points, given its key after the metric's prefix."""
-    return int(chunk[1:13], 16) - (1 << 48) if chunk.startswith(b"-") else int(chunk[:13], 16)
 
 
 def id_range(prefix: bytes, first: int, last: int) -> tuple[bytes, bytes]:

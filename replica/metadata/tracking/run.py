@@ -79,12 +79,19 @@ class Run:
     @property
     def id(self) -> int:
         """The execution's id; 0 while a run that started without the store has not reached it."""
-        return self._role.header.id
+        return ref if isinstance(ref := self.ref, int) else 0
 
     @property
     def ref(self) -> int | str:
         """The reference to this run as a parent: its id, or until it has one, its external id."""
         return self._role.header.ref
+
+    @property
+    def mlflow_id(self) -> str:
+        """The 32 hexadecimal digits by which MLflow's API knows the run. Native calls accept them too."""
+        if self._role.execution is None and (begin := self._role.header.begin) and begin.external_id:
+            return begin.external_id
+        return self.execution.mlflow_id
 
     @property
     def type(self) -> str:

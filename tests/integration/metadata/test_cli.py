@@ -78,6 +78,21 @@ def test_an_object_is_shown_by_any_of_its_names(run: Run) -> None:
     assert "metric        loss" in run("show", "Train:t1")
 
 
+def test_parameters_are_printed_as_they_were_logged(run: Run, endpoint: str) -> None:
+    with connect(endpoint) as store:
+        md = Metadata(store, prefix="labels/")
+        md.define_type("Job", kind="execution")
+        for name, tags in (("a", {"synod.param.python": "3.10"}), ("b", {})):
+            job = md.put_execution("Job", name=name)
+            md.log_params(job, {"python": 3.1})
+            md.tag(job, tags)
+    command = ("runs", "--prefix", "labels/", "Job")
+    assert [each["params"] for each in run(*command, "--json")["items"]] == [{"python": "3.1"}, {"python": "3.10"}]
+    heading, line = run(*command, "params.python = '3.10'", "--param", "python").splitlines()
+    assert (heading.split()[-2:], line.split()[-2:]) == (["python", "TAGS"], ["3.10", "-"])
+    assert "parameter     python = 3.10\n" in run("show", "--prefix", "labels/", "Job:a")
+
+
 def test_runs_are_printed_with_their_metrics(run: Run) -> None:
     heading, line = run("runs", "Train", "metrics.loss < 1", "--order-by", "metrics.loss.min").splitlines()
     assert heading.split()[-2:] == ["loss", "TAGS"]
@@ -198,3 +213,32 @@ def test_a_graph_escapes_any_name() -> None:
     assert texts.count("<D&>") == len(names)
     for name in ("<b>bold</b> & more", "tab\N{REPLACEMENT CHARACTER}and", "日本", "]>;"):
         assert any(name in text for text in texts), name
+
+
+def test_promotions_are_made_followed_and_rolled_back(run: Run, endpoint) -> None:
+    with connect(endpoint) as store:
+        md = Metadata(store, prefix="promoted/")
+        for _ in range(5):
+            md.publish(md.draft("model", "net"))
+
+    def call(*arguments, status=0):
+        return run(*arguments, "--prefix", "promoted/", status=status)
+
+    for number in "45":
+        assert f"synod.model:net@{number}" in call("alias", "net@production", number)
+    assert "no version net@6" in call("alias", "net@production", "6", status=3)
+    call("rollback", "net@production", "--if-current", "4", status=4)
+    assert call("rollback", "net@production") == "net@production points at net@4 again, instead of net@5\n"
+    assert "had no target before" in call("rollback", "net@production", status=5)
+    assert [each["after_name"] for each in call("promotions", "net@production", "--json")] == [
+        "net@4",
+        "net@5",
+        "net@4",
+    ]
+    assert call("audit").splitlines()[-1].split("\t")[3::2] == ["rollback", "net@production"]
+    call("stage", "4", "production", status=2)
+    call("stage", "net@4", "production")
+    assert "v4 None → Production" in call("promotions", "net")
+    assert (
+        call("promotions", "net", "--stage", "production", "--watch", "--count", "1", "--json")["after_name"] == "net@4"
+    )

@@ -12,11 +12,11 @@ from click.testing import CliRunner
 
 import synod
 from replica.cli.md.tracking import sync
-from replica.metadata import InvalidValue, NotFound, RunLost, WrongState
+from replica.metadata import InvalidValue, NotFound, RunLost, WrongState, fluent
 from replica.metadata.check import check
 from replica.metadata.lifecycle import attempts
-from replica.metadata.model import now_ms
-from replica.metadata.tracking import fluent, owner, ranks, worker
+from replica.metadata.model import DELETED_PROPERTY, now_ms
+from replica.metadata.tracking import owner, ranks, worker
 from replica.metadata.tracking.launch import detect_launch
 from replica.metadata.tracking.recovery import spooled_runs, upload_run
 from replica.metadata.tracking.spool import Liveness, Log
@@ -112,6 +112,32 @@ def test_a_key_belongs_to_one_experiment_and_is_freed_with_its_run(job):
     assert len({first.id, other.id, job.start().id}) == 3
     with pytest.raises(NotFound):
         job.start(key=None, resume=first.id)
+
+
+@pytest.mark.parametrize("offline", [False, True])
+def test_a_child_also_joins_the_experiment_of_its_parent_and_its_key_stays_in_default(job, monkeypatch, offline):
+    monkeypatch.setattr(fluent, "now_ms", now_ms)  # the clock of runs without a key
+    with job.start(name="parent", key=None, experiment="sweep", offline=offline) as parent:
+        with job.start(name="child", key=None, parent=parent, offline=offline) as child:
+            job.start(name="grandchild", key=None, parent=child, offline=offline).finish()
+        for name in ("default", "other"):
+            job.start(name=name, key=None, parent=parent, experiment=name, offline=offline).finish()
+        log(job.start(name="keyed", parent=parent, offline=offline), [1]).finish(PREEMPTED)
+    log(job.start(offline=offline), [2]).finish()
+    assert job.sync() == []
+    runs = {run.name: run for run in job.md.find("synod.run")}
+    assert {name: {each.name for each in job.md.contexts_of(run)} for name, run in runs.items()} == {
+        "parent": {"sweep"},
+        **{name: {"default", "sweep"} for name in ("child", "grandchild", "keyed")},
+        **{name: {name} for name in ("default", "other")},
+    }
+    assert [point.value for point in job.md.metric(runs["keyed"], "loss")] == [1, 2]
+
+
+def test_a_child_does_not_join_a_deleted_experiment(job):
+    with job.start(key=None, experiment="sweep") as parent:
+        job.md.update(job.md.contexts_of(parent.id)[0], custom={DELETED_PROPERTY: 1})
+        assert [each.name for each in job.md.contexts_of(job.start(parent=parent).id)] == ["default"]
 
 
 def test_bad_arguments_are_refused(job):
@@ -234,6 +260,109 @@ def test_a_task_never_truncates_the_run_of_a_rank_0(job, become_task):
     become_task(1)
     log(job.start(step=0, exit_timeout_s=0.01), [2]).finish()
     assert (job.run.state, job.values(), len(spooled_runs())) == ("FAILED", [1, 1], 1)
+
+
+@pytest.fixture
+def become_rank(monkeypatch):
+    """Return a function that makes this process a rank of mpirun, in a job step or in the batch script."""
+
+    def become(rank, step=""):
+        for name, value in {"SLURM_JOB_ID": 7, "SLURM_STEP_ID": step, "OMPI_COMM_WORLD_RANK": rank}.items():
+            monkeypatch.setenv(name, str(value))
+
+    return become
+
+
+@pytest.mark.parametrize("offline", [False, True])
+def test_ranks_in_other_job_steps_join_the_attempt_of_their_mpirun(job, become_rank, monkeypatch, offline):
+    for launch, error in enumerate([PREEMPTED, None]):
+        with monkeypatch.context() as patch:
+            patch.setattr(ranks, "JOIN_TIMEOUT_S", 0)
+            become_rank(1, step=launch)
+            early = log(job.start(step=launch, offline=offline, exit_timeout_s=5), [launch] * 2)
+        become_rank(0)
+        leader = job.start(step=launch, offline=offline)
+        early.finish(error)
+        leader.finish(error)
+        fluent.now_ms()  # launches are further apart than their ranks
+    assert job.sync() == []
+    assert (job.run.state, job.values(), spooled_runs()) == ("COMPLETE", [0, 1, 1], [])
+
+
+def test_a_task_of_srun_does_not_join_the_attempt_of_another_job_step(job, become_task, monkeypatch):
+    become_task(0)
+    job.start()
+    become_task(1)
+    monkeypatch.setenv("SLURM_STEP_ID", "1")
+    early = log(job.start(step=0), [1])
+    with pytest.raises(NotFound, match="rank 0 has not started"):
+        early.flush()
+    monkeypatch.setenv("SLURM_PROCID", "0")
+    with job.start(step=0):
+        early.finish()
+    assert (job.run.state, job.values()) == ("COMPLETE", [1])
+
+
+def test_a_rank_does_not_join_a_complete_job_step_that_its_rank_0_will_reopen(job, become_rank, monkeypatch):
+    become_rank(0, step=0)
+    job.start().finish()
+    become_rank(1, step=1)
+    monkeypatch.setattr(ranks, "JOIN_TIMEOUT_S", 0)
+    early = log(job.start(reopen=True), [1])
+    with pytest.raises(NotFound, match="rank 0 has not started"):
+        early.flush()
+    become_rank(0, step=1)
+    with job.start(reopen=True):
+        early.finish()
+    assert job.values() == [1]
+
+
+@pytest.mark.parametrize("flags", [[], ["--independent"]])
+def test_sync_advises_only_what_can_succeed(job, become_task, flags):
+    job.start().finish(PREEMPTED)
+    become_task(1)
+    log(job.start(exit_timeout_s=0.01), [2]).finish()
+    result = CliRunner().invoke(sync, flags)
+    assert (result.exit_code != 0, "--independent" in result.output) == (True, False)
+    assert CliRunner().invoke(sync, result.output.rpartition("synod md sync ")[2].split()).exit_code == 0
+    assert not spooled_runs()
+
+
+@pytest.mark.parametrize("key", [None, 17])
+@pytest.mark.parametrize("flushes", [False, True])
+def test_a_rank_alone_resumes_the_run_of_a_process_group(job, monkeypatch, key, flushes):
+    monkeypatch.setattr(ranks, "JOIN_TIMEOUT_S", 0)
+    monkeypatch.setenv("WORLD_SIZE", "3")
+    log(job.start(key=key, tags={"synod.signal": "SIGTERM"}), [0, 0]).finish(PREEMPTED)
+    for rank, step, error in [(1, 1, PREEMPTED), (2, None, None)]:
+        monkeypatch.setenv("RANK", str(rank))
+        options = {"step": step, "tags": {"by": str(rank)}, "exit_timeout_s": TIMEOUT_S if flushes else 0.01}
+        run = log(job.start(key=None, resume=job.run.id, **options), [rank])
+        if flushes:
+            run.flush()
+            assert (run.is_owner, job.run.state, job.values()[-1]) == (True, "RUNNING", rank)
+        log(run, [rank]).finish(error)
+    assert (job.run.state, job.values(), spooled_runs()) == ("COMPLETE", [0, 1, 1, 2, 2], [])
+    assert (job.md.tags(job.run)["by"], "synod.signal" in job.md.tags(job.run)) == ("2", False)
+
+
+def test_ranks_that_resume_without_rank_0_share_one_attempt(job, become_task):
+    job.start().finish(PREEMPTED)
+    runs = []
+    for rank in (1, 2):
+        become_task(rank)
+        runs.append(log(job.start(key=None, resume=job.run.id, step=0, exit_timeout_s=0.01), [rank], f"rank{rank}"))
+    for run in runs:
+        run.finish()
+    assert (job.run.state, job.values("rank1"), job.values("rank2"), spooled_runs()) == ("COMPLETE", [1], [2], [])
+
+
+def test_a_rank_that_names_itself_never_resumes_for_rank_0(job, become_task):
+    log(job.start(), [1]).finish(PREEMPTED)
+    become_task(1)
+    log(job.start(key=None, resume=job.run.id, rank=1, step=0, exit_timeout_s=0.01), [2]).finish()
+    assert "--independent" in job.sync()[0]
+    assert (job.run.state, job.values()) == ("FAILED", [1])
 
 
 def test_an_interrupted_start_is_repeated(job, monkeypatch):

@@ -1,27 +1,30 @@
-"""The top-level functions of `synod`: `start_run`, `runs`, `set_alias`, `download` and `connect`."""
+"""The top-level functions of `synod`, such as `start_run`, `runs`, `set_alias`, `download` and `connect`."""
 
 from __future__ import annotations
 
 import atexit
 import os
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Generator, Iterable, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Unpack
+from types import EllipsisType
+from typing import TYPE_CHECKING, Any, TypeVar, Unpack
 
 from replica.client import AsyncStore, Store
 from replica.client.options import OptionFields, Options, make_options
 from replica.client.port import scheme_of
 from replica.metadata.arguments import as_text, path_to_text, run_id_of
+from replica.metadata.assets.promotions import PROMOTIONS_MAX
 from replica.metadata.backend import Backend
 from replica.metadata.errors import InvalidValue, NotFound, RunLost
 from replica.metadata.lifecycle.attempts import KEY_TAG, external_id_for
 from replica.metadata.lifecycle.records import Attempt, Begin
 from replica.metadata.metrics.points import validate_step
-from replica.metadata.model import RUN_TYPE, Artifact, Ref, now_ms
+from replica.metadata.model import RUN_TYPE, Artifact, Promotion, Ref, now_ms
 from replica.metadata.objects.tags import validate_tags
 from replica.metadata.properties import validate_name
 from replica.metadata.storage.database import PREFIX
 from replica.metadata.sync import Metadata
+from replica.metadata.sync_run import SyncRun
 from replica.metadata.tracking.connections import CONNECTIONS
 from replica.metadata.tracking.files import fetch_files
 from replica.metadata.tracking.launch import detect_launch, validate_label
@@ -33,7 +36,6 @@ from replica.metadata.tracking.run import Run, run_config
 from replica.metadata.tracking.settings import LOCAL_URL, local_store, logger
 from replica.metadata.tracking.shutdown import survive_exit
 from replica.metadata.tracking.starter import RunSpec
-from replica.metadata.tracking.sync_run import SyncRun
 from replica.metadata.tracking.system_metrics import SystemMonitor
 from replica.metadata.tracking.uncaught import LAST_STATEMENT
 from replica.metadata.tracking.worker import Participant
@@ -41,6 +43,8 @@ from replica.passwords import environment_token
 
 if TYPE_CHECKING:
     import pandas as pd
+
+R = TypeVar("R")
 
 
 def connect(url: str | None = None, **options: Unpack[OptionFields]) -> Store:
@@ -79,7 +83,7 @@ def _own_options() -> Options:
     return make_options(_options({"drain_s": 0.0}))
 
 
-def _with_connection(endpoints: str | None, work: Callable[[Store], Artifact]) -> Artifact:
+def _with_connection(endpoints: str | None, work: Callable[[Store], R]) -> R:
     return CONNECTIONS.call(_url(endpoints), _own_options(), work)
 
 
@@ -87,7 +91,7 @@ def start_run(
     name: str | None = None,
     *,
     params: object = None,
-    experiment: str = "default",
+    experiment: str | None = None,
     tags: Mapping[str, str | None] | None = None,
     parent: SyncRun | Ref | str | None = None,
     resume: Ref | str | None = None,
@@ -114,6 +118,7 @@ def start_run(
     Args:
         name: need not be unique.
         params: a mapping, dataclass or argparse namespace; nested values get dotted names.
+        experiment: by default ``default``, and with ``parent`` also the experiments of that run.
         parent: the parent run.
         resume: the id of a failed or cancelled run to continue instead.
         key: a name of your choice, such as a job id. The experiment's run with this key is resumed, or else created.
@@ -141,11 +146,11 @@ def start_run(
         location = os.path.abspath(os.path.expanduser(location))
     step, run_tags = None if step is None else validate_step(step), validate_tags(tags)
     launch = detect_launch(os.environ, rank, attempt)
-    validate_name("the name of an experiment", experiment)
+    context = "default" if experiment is None else validate_name("the name of an experiment", experiment)
     continued: int | str | None = None if resume is None else run_id_of(resume)
     if key is not None:
         key = run_tags[KEY_TAG] = validate_label("the key of a run", key)
-        continued = external_id_for(experiment, key)
+        continued = external_id_for(context, key)
     own_attempt = None
     if continued is not None:
         own_attempt = Attempt(run=continued, launch=launch, time_ms=now_ms(), step=step, reopen=bool(reopen))
@@ -154,7 +159,8 @@ def start_run(
     begin = Begin(
         type=RUN_TYPE,
         name=None if name is None else validate_name("a name", name),
-        contexts=[experiment],
+        contexts=[context],
+        inherits_experiments=experiment is None and parent is not None,
         parent=parent.ref if isinstance(parent, SyncRun) else None if parent is None else run_id_of(parent),
         tags=run_tags,
         properties=provenance(),
@@ -257,7 +263,7 @@ def set_alias(
     """Point an alias at a version of a model, and return that version: ``set_alias("classifier@production", 2)``.
 
     Args:
-        version: its number, what `log_model` returned, ``"classifier@2"``, or ``"classifier"`` for the latest.
+        version: its number or id, what `log_model` returned, ``"classifier@2"``, or ``"classifier"`` for the latest.
 
     Raises:
         NotFound: there is no such version.
@@ -267,6 +273,48 @@ def set_alias(
         endpoints,
         lambda store: store.call(lambda inner: Backend(inner, prefix=prefix).aliases.set_alias(alias, version)),
     )
+
+
+def promotions(
+    name: str,
+    *,
+    stage: str | None = None,
+    limit: int = PROMOTIONS_MAX,
+    endpoints: str | None = None,
+    prefix: str = PREFIX,
+) -> list[Promotion]:
+    """Return the moves of an alias, of a model's ``stage``, or all of a model's. See `AsyncMetadata.promotions`."""
+    return _with_connection(
+        endpoints, lambda store: Metadata(store, prefix=prefix).promotions(name, stage=stage, limit=limit)
+    )
+
+
+def rollback(
+    name: str,
+    *,
+    stage: str | None = None,
+    if_current: Ref | EllipsisType | None = ...,
+    endpoints: str | None = None,
+    prefix: str = PREFIX,
+) -> Promotion:
+    """Undo the last move of an alias or a stage. See `AsyncMetadata.rollback`."""
+    return _with_connection(
+        endpoints, lambda store: Metadata(store, prefix=prefix).rollback(name, stage=stage, if_current=if_current)
+    )
+
+
+def watch_promotions(
+    name: str, *, stage: str | None = None, coalesce: bool = False, endpoints: str | None = None, prefix: str = PREFIX
+) -> Generator[Promotion, None, None]:
+    """Yield the last move of an alias or a stage, then wait for each next. See `AsyncMetadata.watch_promotions`.
+
+    It has a connection of its own, from the first iteration until the generator is closed.
+    """
+    with (
+        Store(_url(endpoints), _own_options()) as store,
+        Metadata(store, prefix=prefix).watch_promotions(name, stage=stage, coalesce=coalesce) as moves,
+    ):
+        yield from moves
 
 
 def find_artifact(metadata: Metadata, ref: str | Ref, name: str | None) -> Artifact:
