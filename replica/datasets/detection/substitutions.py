@@ -47,7 +47,7 @@ KINDS: Final = np.array([0.5, 0.25, 0.25])
 """The share of systematic pairs in a table with swaps, with both kinds, and with recodings; and their priors."""
 CERTAINTY_MAX: Final = 0.98
 RECALL_ODDS: Final = 2.0
-"""A factor on the odds. Pairs without a label are missed, and at such a recall F1 is highest with a threshold of 1/3."""
+"""A factor on the odds. Unlabelled pairs are missed, and at such a recall F1 is highest at a threshold of 1/3."""
 
 ROWS_MIN: Final = 40
 """With fewer rows of both values, the other columns are not used."""
