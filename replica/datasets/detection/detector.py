@@ -20,7 +20,7 @@ from replica.datasets.detection.progress import Progress, silent
 from replica.datasets.detection.propagation import propagate
 from replica.datasets.detection.stacking import KINDS, StageWeights, misplacement_factors, without_context
 from replica.datasets.detection.substitutions import Substitutions
-from replica.datasets.detection.table import Bits, Floats, Table
+from replica.datasets.detection.table import Floats, Table
 from replica.datasets.detection.violations import enforce, find_violations
 from replica.datasets.detection.voting import GroupVote
 
@@ -57,15 +57,14 @@ class Detector:
         self._progress("scoring cells", 0, 1)
         with threadpool_limits(limits=1, user_api="blas"):
             substitutions = Substitutions(table, labels)
-            others = ~substitutions.explained
-            predictions = Predictions(table, self._model.predict(labels.select(others), settings))
+            predictions = Predictions(table, self._model.predict(labels.select(~substitutions.explained), settings))
             dependencies = []
             for done, vote in enumerate(self._votes):
                 self._progress("checking dependencies", done, len(self._votes))
                 dependencies.append(vote.apply(labels, predictions))
             self._progress("applying labels", 0, 1)
             if len(labels):
-                self._calibrate_and_propagate(labels, others, predictions, settings)
+                self._calibrate_and_propagate(labels, predictions, settings)
             substitutions.apply(predictions)
         predictions.apply_labels(labels)
         labelled = np.zeros(shape, dtype=bool)
@@ -83,26 +82,21 @@ class Detector:
             violations=tuple(violations.values()),
         )
 
-    def _calibrate_and_propagate(
-        self, labels: Labels, spread: Bits, predictions: Predictions, settings: Settings
-    ) -> None:
-        """Weight the evidence from a cell's row, and then that from similar labelled cells, by cross-validation.
-
-        Only the labels in ``spread`` are propagated.
-        """
+    def _calibrate_and_propagate(self, labels: Labels, predictions: Predictions, settings: Settings) -> None:
+        """Weight the evidence from a cell's row, and then that from similar labelled cells, by cross-validation."""
         cells = labels.columns, labels.rows
-        voted, propagated = self._cross_validate(labels, spread, predictions.prior)
+        voted, propagated = self._cross_validate(labels, predictions.prior)
         by_value, kinds = without_context(self.table, self._missing, predictions.prior)
         odds = np.full(KINDS, settings.stage_odds)
         context = StageWeights(labels, kinds, by_value[cells], voted, odds * misplacement_factors(labels, kinds))
         before = context.blend(by_value, predictions.probabilities)
         predictions.probabilities = before.copy()
-        propagate(self.table, labels.select(spread), predictions)
+        propagate(self.table, labels, predictions)
         propagated = np.where(np.isclose(propagated, voted), context.held_out, propagated)
         propagation = StageWeights(labels, kinds, context.held_out, propagated, odds)
         predictions.probabilities = propagation.blend(before, predictions.probabilities)
 
-    def _cross_validate(self, labels: Labels, spread: Bits, prior: Floats) -> tuple[Floats, Floats]:
+    def _cross_validate(self, labels: Labels, prior: Floats) -> tuple[Floats, Floats]:
         """Return the out-of-fold probabilities of the labelled cells after voting, and after propagation."""
         cells = labels.columns, labels.rows
         voted, propagated = np.zeros((2, len(labels)))
@@ -111,7 +105,7 @@ class Detector:
             for vote in self._votes:
                 vote.apply(known, predictions)
             voted[out] = predictions.probabilities[cells][out]
-            propagate(self.table, labels.select(spread & ~out), predictions)
+            propagate(self.table, known, predictions)
             propagated[out] = predictions.probabilities[cells][out]
         return voted, propagated
 

@@ -46,8 +46,8 @@ SYSTEMATIC: Final = np.array([0.03, 0.85, 0.99])
 KINDS: Final = np.array([0.5, 0.25, 0.25])
 """The share of systematic pairs in a table with swaps, with both kinds, and with recodings; and their priors."""
 CERTAINTY_MAX: Final = 0.98
-RECALL_ODDS: Final = 2.0
-"""A factor on the odds. Unlabelled pairs are missed, and at such a recall F1 is highest at a threshold of 1/3."""
+RECALL_ODDS: Final = 2.5
+"""A factor on the odds. Unlabelled pairs are missed, and at such a recall F1 is highest at a threshold near 0.3."""
 
 ROWS_MIN: Final = 40
 """With fewer rows of both values, the other columns are not used."""
@@ -80,10 +80,7 @@ class Substitutions:
         self._predictors = functools.cache(lambda column: _coarse_codes(table.columns[column]))
         self._pairs = [self._pair(*cell) for cell in labels.cells()]
         counts = Counter(pair for pair in self._pairs if pair is not None)
-        size = len(table.columns)
-        errors = np.bincount(labels.columns, [pair is not None for pair in self._pairs], size)
-        rates = ErrorRates(errors.astype(float), np.bincount(labels.columns, minlength=size).astype(float)).expected
-        self._found = [self._estimate(pair, float(rates[pair[0]])) for pair, _ in counts.most_common(PAIRS_MAX)]
+        self._found = [self._estimate(pair, self._rate(pair)) for pair, _ in counts.most_common(PAIRS_MAX)]
         factors = np.exp(np.clip([each.evidence for each in self._found], -30, 30))[:, None]
         likelihoods = SYSTEMATIC * factors + 1 - SYSTEMATIC
         self._confidences = (SYSTEMATIC * factors / likelihoods) @ softmax(
@@ -98,7 +95,7 @@ class Substitutions:
         return np.array([pair in systematic for pair in self._pairs], dtype=bool)
 
     def apply(self, predictions: Predictions) -> None:
-        """Add the probability of each substitution to the cells of its target, and suggest its source."""
+        """Raise the cells of each target to the probability of its substitution, and suggest its source."""
         added = np.zeros_like(predictions.probabilities)
         for each, confidence in zip(self._found, self._confidences, strict=True):
             added[each.column, each.rows] += confidence * each.probabilities
@@ -106,7 +103,7 @@ class Substitutions:
             codes[each.rows[confidence * each.probabilities > 0.25]] = each.source
             predictions.suggest(each.column, codes)
         added = np.minimum(RECALL_ODDS * added / (1 + (RECALL_ODDS - 1) * added), CERTAINTY_MAX)
-        predictions.probabilities += (1 - predictions.probabilities) * added
+        predictions.probabilities = np.maximum(predictions.probabilities, added)
 
     def _pair(self, row: int, place: int, wrong: bool, right: str | None) -> tuple[int, int, int] | None:
         """Return the column, source and target of a labelled error between two established values."""
@@ -122,6 +119,14 @@ class Substitutions:
             return None
         is_code = column.counts[target] >= CELLS_MIN and form(value) == form(right) and value.lower() != right.lower()
         return (place, source, target) if is_code or not learn(right, value) else None
+
+    def _rate(self, pair: tuple[int, int, int]) -> float:
+        """Return the expected rate of a pair from the labels, without the first one, which only shows the pair."""
+        columns, size = self._labels.columns, len(self._table.columns)
+        others = np.arange(len(columns)) != self._pairs.index(pair)
+        errors = np.bincount(columns, others & [each is not None for each in self._pairs], size)
+        rates = ErrorRates(errors.astype(float), np.bincount(columns, others, size).astype(float)).expected
+        return float(max(rates[pair[0]], rates.mean()))
 
     def _estimate(self, pair: tuple[int, int, int], rate: float) -> Substitution:
         place, source, target = pair

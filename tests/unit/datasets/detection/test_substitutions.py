@@ -31,7 +31,7 @@ def test_detection_is_no_worse_than_counting_the_labelled_substitutions(generate
     dirty, clean = generate(1500)
     (right, wrong), detector, gains = ground_truth(dirty, clean), Detector(dirty), []
     for draw in range(8):
-        labelled, scored = np.split(np.random.default_rng(draw).permutation(dirty.rows), [30])
+        labelled, scored = np.split(np.random.default_rng(draw).permutation(dirty.rows), [(15, 30, 50, 75)[draw % 4]])
         labels = labels_of(dirty, right, labelled)
         found, counted = detector.detect(labels).wrong, by_counting(dirty, labels)
         gains.append(accuracy(found[scored], wrong[scored])[0] - accuracy(counted[scored], wrong[scored])[0])
