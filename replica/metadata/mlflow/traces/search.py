@@ -6,7 +6,10 @@ import asyncio
 from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import Final
 
+from replica.metadata.backend import Backend
+from replica.metadata.batching import map_concurrently
 from replica.metadata.identifiers import mlflow_experiment_id
+from replica.metadata.lifecycle.experiments import experiments_among
 from replica.metadata.mlflow.errors import invalid
 from replica.metadata.mlflow.experiments import ExperimentStore
 from replica.metadata.mlflow.filters import ATTRIBUTE, parse_filter
@@ -33,7 +36,7 @@ from replica.metadata.storage.trace_keys import TIME_MS_MAX, position
 from replica.metadata.traces.files import merge_spans
 from replica.metadata.traces.model import SESSION, SIZE_STATS, Span, TraceRecord, parse_json
 from replica.metadata.traces.records import OVERFLOW, PAGE_RECORDS, SESSION_ASSESSED
-from replica.metadata.traces.store import TraceStore, map_concurrently, split_by_size
+from replica.metadata.traces.store import TraceStore, split_by_size
 
 PAGE_TRACES_MAX: Final = 500
 EXPERIMENTS_MAX: Final = 1000
@@ -50,14 +53,15 @@ def expected_spans(record: TraceRecord) -> int:
 class TraceSearch:
     """Reads traces. Methods raise `MlflowError`."""
 
-    def __init__(self, traces: TraceStore, experiments: ExperimentStore) -> None:
+    def __init__(self, backend: Backend, traces: TraceStore, experiments: ExperimentStore) -> None:
+        self._backend = backend
         self._traces, self._table, self._experiments = traces, traces.table, experiments
         self._native_ids: dict[str, int] = {}
 
     async def read(self, trace_ids: Sequence[str]) -> list[tuple[str, TraceRecord]]:
         """Return the traces that exist, each with MLflow's id of its experiment."""
         records, revision = await self._table.read(trace_ids)
-        found = await self._experiments.among([record.experiment for record in records], revision)
+        found = await experiments_among(self._backend, [record.experiment for record in records], revision)
         return [(mlflow_experiment_id(found[each.experiment]), each) for each in records if each.experiment in found]
 
     async def spans(self, record: TraceRecord) -> list[Span]:
