@@ -45,9 +45,11 @@ VAGUE: Final = 0.1
 SYSTEMATIC: Final = np.array([0.03, 0.85, 0.99])
 KINDS: Final = np.array([0.5, 0.25, 0.25])
 """The share of systematic pairs in a table with swaps, with both kinds, and with recodings; and their priors."""
+POPULAR: Final = 0.4
+"""The share of recodings that prefer frequent targets as a swap does, such as those to a default value."""
 CERTAINTY_MAX: Final = 0.98
-RECALL_ODDS: Final = 2.5
-"""A factor on the odds. Unlabelled pairs are missed, and at such a recall F1 is highest at a threshold near 0.3."""
+RECALL_ODDS: Final = 2.0
+"""A factor on the odds. Unlabelled pairs are missed, and at such a recall F1 is highest at a threshold of 1/3."""
 
 ROWS_MIN: Final = 40
 """With fewer rows of both values, the other columns are not used."""
@@ -80,12 +82,15 @@ class Substitutions:
         self._predictors = functools.cache(lambda column: _coarse_codes(table.columns[column]))
         self._pairs = [self._pair(*cell) for cell in labels.cells()]
         counts = Counter(pair for pair in self._pairs if pair is not None)
-        self._found = [self._estimate(pair, self._rate(pair)) for pair, _ in counts.most_common(PAIRS_MAX)]
+        size = len(table.columns)
+        errors = np.bincount(labels.columns, [pair is not None for pair in self._pairs], size).astype(float)
+        rates = ErrorRates(errors, np.bincount(labels.columns, minlength=size).astype(float)).expected
+        self._found = [self._estimate(pair, float(rates[pair[0]])) for pair, _ in counts.most_common(PAIRS_MAX)]
         factors = np.exp(np.clip([each.evidence for each in self._found], -30, 30))[:, None]
         likelihoods = SYSTEMATIC * factors + 1 - SYSTEMATIC
-        self._confidences = (SYSTEMATIC * factors / likelihoods) @ softmax(
-            np.log(likelihoods).sum(axis=0) + np.log(KINDS)
-        )
+        shared = (SYSTEMATIC * factors / likelihoods) @ softmax(np.log(likelihoods).sum(axis=0) + np.log(KINDS))
+        # A few labels say little about the table, so they do not overrule a pair's own evidence.
+        self._confidences = np.maximum(shared, np.where(factors > 1, factors / (1 + factors), 0)[:, 0])
 
     @property
     def explained(self) -> Bits:
@@ -120,14 +125,6 @@ class Substitutions:
         is_code = column.counts[target] >= CELLS_MIN and form(value) == form(right) and value.lower() != right.lower()
         return (place, source, target) if is_code or not learn(right, value) else None
 
-    def _rate(self, pair: tuple[int, int, int]) -> float:
-        """Return the expected rate of a pair from the labels, without the first one, which only shows the pair."""
-        columns, size = self._labels.columns, len(self._table.columns)
-        others = np.arange(len(columns)) != self._pairs.index(pair)
-        errors = np.bincount(columns, others & [each is not None for each in self._pairs], size)
-        rates = ErrorRates(errors.astype(float), np.bincount(columns, others, size).astype(float)).expected
-        return float(max(rates[pair[0]], rates.mean()))
-
     def _estimate(self, pair: tuple[int, int, int], rate: float) -> Substitution:
         place, source, target = pair
         column, labels = self._table.columns[place], self._labels
@@ -139,7 +136,7 @@ class Substitutions:
         others = np.delete(column.counts, source)
         sizes, times = np.unique(others[others > 1], return_counts=True)
         feasible = _share_prior(rate * column.counts[source] / sizes).sum(axis=1) @ times
-        choice = np.log(prior.sum() / feasible) - np.log(column.counts[target] / others.sum())
+        choice = np.log(POPULAR + (1 - POPULAR) * prior.sum() / feasible / (column.counts[target] / others.sum()))
 
         known = np.flatnonzero((labels.columns == place) & (column.codes[labels.rows] == target))
         hits = np.array([self._pairs[each] == pair for each in known])
