@@ -76,9 +76,23 @@ def _answers_in(path: Path, table: Table, known: Labels) -> Labels:
         if path.is_file():
             labels = read_labels(path, table)
             # Rows that were written for labelling read as right until one is corrected.
-            if any(wrong or right is None for _, _, wrong, right in set(labels.cells()) - set(known.cells())):
-                return labels
+            new = set(labels.cells()) - set(known.cells())
+            if any(wrong or right is None for _, _, wrong, right in new):
+                return _unless_of_another_table(path, table, labels, len(new))
     return Labels.of(table, None)
+
+
+def _unless_of_another_table(path: Path, table: Table, labels: Labels, new: int) -> Labels:
+    """Rows do not say which table they are from, and those of another read as corrections of most of their cells."""
+    if len(table.names) > 1 and None not in labels.right and labels.wrong.mean() > 0.5 and _has_rows(table, labels):
+        _note(f"most cells of {path} differ from this table's, so its rows are not kept as labels")
+        return Labels.of(table, None)
+    _note(f"{path} keeps {new} labels that it already had: if they are about another table, delete it and repeat")
+    return labels
+
+
+def _has_rows(table: Table, labels: Labels) -> bool:
+    return len(labels) == len(set(labels.rows.tolist())) * len(table.names)
 
 
 def _write(path: Path, header: Sequence[str], rows: Sequence[Sequence[str]]) -> None:

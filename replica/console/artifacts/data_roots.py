@@ -31,7 +31,7 @@ class DataRoots:
 
     async def require(self, data: Data, backend: Backend, revision: int) -> None:
         """Raise `OutOfReach` unless the visitor may read all files of a version, or of a package's parts."""
-        for part in data.parts.values() or [data]:
+        for part in (data, *data.parts.values()):
             for uri in _locations(part):
                 root, path = await self._locate(uri, backend, revision)
                 if uri == part.artifact.uri and names_directory(uri) and local_path(uri) is not None:

@@ -136,6 +136,9 @@ async def _open(request: Request, version: Artifact | str, revision: int) -> Dat
     roots: DataRoots = request.app.state.data_roots
     data = await metadata.open(version, at=revision)
     await roots.require(data, metadata.backend, revision)
+    # Even a package's first rows need its annotations and splits in memory.
+    if await asyncio.to_thread(sum, map(_bytes_to_read, data._joined_parts)) > COMPUTED_BYTES_MAX:
+        raise ContentError(f"the annotations and splits of {data.name} are too large to read here: open its parts")
     return data
 
 

@@ -129,7 +129,13 @@ class Data:
     @property
     def splits(self) -> dict[str, Data]:
         """The splits by name, such as ``train`` and ``test``: a package's own, or else those of the directory."""
-        return {name: self.split(name) for name in self._package_splits or self._base._split_files}
+        own = self._package_splits
+        names = [name for name in own if self._may_select(own, name)] or self._base._split_files
+        return {name: self.split(name) for name in names}
+
+    def _may_select(self, own: dict[str, str], name: str) -> bool:
+        """Return False if selecting a split would undo the selection of another part, and yield samples outside it."""
+        return self._package_split is None or own[name] == own[self._package_split]
 
     def split(self, name: str) -> Data:
         """Return the data of one split. Raises `NoData`, and `WrongKey` if a package's part cannot be applied."""
@@ -145,8 +151,13 @@ class Data:
             view._split = name
             message = f"split({name!r}) is that of the directory; call it again to select that of {own[name]} within it"
             warn_about(self.name, message)
-        else:
+        elif self._may_select(own, name):
             view._package_split = name
+        else:
+            raise NoData(
+                f"{name!r} and {self._package_split!r} are splits of different parts of {self.name}, and only one can "
+                "be selected: select the other with filters=, or publish their intersection as a split"
+            )
         # Shares the manifest, which may list a million files, and the tables of a package.
         shared = ("_base", "_row_joins", "_file_joins")
         vars(view).update({name: value for name, value in vars(self).items() if name in shared})
@@ -473,6 +484,8 @@ class Data:
 
     def __getitems__(self, indices: Sequence[SupportsIndex]) -> list[Any]:
         """A batch of samples, as PyTorch's DataLoader requests it."""
+        if type(self).__getitem__ is not Data.__getitem__:  # the loader would bypass the override
+            return [self[each] for each in indices]
         return self._samples.__getitems__(indices)
 
     @functools.cached_property

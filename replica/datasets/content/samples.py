@@ -47,10 +47,15 @@ class Samples(ABC):
     def __getitem__(self, index: SupportsIndex | slice) -> Any:
         if isinstance(index, slice):
             return list(self._stream(range(len(self))[index]))
-        return self.__getitems__([index])[0]
+        return self._read([index])[0]
 
     def __getitems__(self, indices: Sequence[SupportsIndex]) -> list[Any]:
         """Return a batch of samples, as PyTorch's DataLoader requests it. Its remote files are fetched concurrently."""
+        if type(self).__getitem__ is not Samples.__getitem__:  # the loader would bypass the override
+            return [self[each] for each in indices]
+        return self._read(indices)
+
+    def _read(self, indices: Sequence[SupportsIndex]) -> list[Any]:
         count, positions = len(self), [operator.index(each) for each in indices]
         if outside := [each for each in positions if not -count <= each < count]:
             raise IndexError(f"there is no sample {outside[0]}; there are {count}")

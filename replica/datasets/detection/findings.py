@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from typing import Any, Final
 
 import numpy as np
@@ -58,6 +58,11 @@ class Findings:
     dependencies: tuple[Dependency, ...] = ()
     suggested: Mapping[int, tuple[tuple[str, ...], Ints]] = field(default_factory=dict)
     violations: tuple[Violation, ...] = ()
+
+    def __setstate__(self, state: list[Any]) -> None:
+        """Restore a pickle. One of 0.4.0 has no violations."""
+        for each, value in zip(fields(self), (*state, ()), strict=False):
+            object.__setattr__(self, each.name, value)
 
     @property
     def wrong(self) -> NDArray[np.bool_]:

@@ -85,12 +85,22 @@ def hashed(expression: str, kind: Any) -> str:
 
 
 def comparable(expression: str, one: Any, other: Any) -> str:
-    """Return the SQL that converts a column, whose type differs between two versions, to a type for both."""
+    """Return the SQL that converts a column to a type for both versions, in which unequal values hash differently.
+
+    DuckDB hashes the parts of a 128-bit number or an interval alike, so that -1 collides with 0, and 1 day with 30.
+    """
     kinds = plain_type(one), plain_type(other)
     if kinds[0] == kinds[1]:
-        return f"{expression}::VARCHAR" if pa.types.is_nested(kinds[0]) else expression
+        tests = pa.types.is_nested, pa.types.is_decimal, pa.types.is_duration
+        return f"{expression}::VARCHAR" if any(test(kinds[0]) for test in tests) else expression
     if all(map(pa.types.is_integer, kinds)):
-        return f"{expression}::HUGEINT"
+        return f"{expression}::VARCHAR"
+    if all(map(is_number, kinds)) and any(kind in (pa.int64(), pa.uint64()) for kind in kinds):
+        # A double rounds larger integers, which would hide that the conversion did.
+        return (
+            f"CASE WHEN abs({expression}::DOUBLE) BETWEEN {2**53} AND 1e30 THEN {expression}::HUGEINT::VARCHAR "
+            f"ELSE ({expression}::DOUBLE + 0.0)::VARCHAR END"
+        )
     if all(map(is_number, kinds)):
         return f"{expression}::DOUBLE"
     if all(pa.types.is_timestamp(kind) or pa.types.is_date(kind) for kind in kinds):

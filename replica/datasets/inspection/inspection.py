@@ -210,6 +210,7 @@ class _BlockSource:
         if self._cache is not None and model.version is not None:
             how = f"{model.behaviour} {model.tokenizer and model.tokenizer.key} {self._weights[number]}"
             name = f"activations {CACHE_FORMAT} {self._order} {block.number} {model.version} {how}"
+            name += f" {model.selection}"
             return self._get_or_compute(self._cache, name, lambda: model.activations(block))
         store = self._spool if self._inspection.multi_pass else None
         return self._get_or_compute(store, f"{number} {block.number}", lambda: model.activations(block))

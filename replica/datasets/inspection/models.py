@@ -52,6 +52,7 @@ class Model:
         ablate: runs the model with some units overwritten, for `verify`.
         tokenizes: ``extract`` builds its input with `Tokenizer.inputs`, and is called in batches of `BATCH_TOKENS`.
         weights: returns a digest of the current weights, which is part of the cache key, so training invalidates it.
+        selection: the layers and axes that ``extract`` returns. It is part of the cache key, whatever the version.
     """
 
     name: str
@@ -64,6 +65,7 @@ class Model:
     tokenizes: bool = False
     behaviour: Behaviour = "activation"
     weights: Callable[[], str] | None = None
+    selection: str = ""
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "tokenizer", Tokenizer.of(self.tokenizer, self.pool))
@@ -206,6 +208,7 @@ def torch_model(
         tokenizes=tokens is not None and encode is None,
         behaviour=behaviour,
         weights=weights,
+        selection=f"{hooked.layers} {unit_axis} {None if callable(target) else target}",
     )
 
 
@@ -258,6 +261,7 @@ def onnx_model(
         ],
         tokenizes=tokens is not None and encode is None,
         weights=hashlib.sha256(content).hexdigest,
+        selection=f"{graph.layers} {units_first}",
     )
 
 

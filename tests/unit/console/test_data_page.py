@@ -58,3 +58,12 @@ async def test_data_outside_the_locations_are_not_read(console, tmp_path):
     texts += [await page(console, await console.md.package("p", [outside]))]
     texts += [await page(console, inside, **{"with": outside.name})]
     assert all("Not everything can be shown" in text and "classified" not in text for text in texts)
+
+
+async def test_a_package_with_large_annotations_is_not_read(console, monkeypatch):
+    rows = await publish(console, data={"id": [1]}, key="id")
+    labels = await publish(console, "labels", "annotation", of=[rows], data={"id": [1], "label": ["joined"]})
+    package = await console.md.package("p", [rows, labels])
+    assert "<td>joined</td>" in await page(console, package)
+    monkeypatch.setattr("replica.console.pages.data.COMPUTED_BYTES_MAX", 10)
+    assert "too large to read here" in await page(console, package)

@@ -112,3 +112,16 @@ def test_a_recorded_profile_reads_back_and_a_large_one_is_abridged(md, version, 
     monkeypatch.setattr(lineage, "BYTES_MAX", 600)
     note = record(md, found)
     assert (note.custom["abridged"], lineage.recorded(note, Profile).columns[0].histogram) == (True, ())
+
+
+def test_values_that_share_a_hash_or_a_double_are_told_apart(version):
+    wide = pa.decimal128(30, 2)
+    columns = {
+        "widened": (pa.array([-1, 5], "int32"), [0, 5]),
+        "duration": ([dt.timedelta(1)] * 2, [dt.timedelta(30), dt.timedelta(1)]),
+        "decimal": tuple(pa.array([decimal.Decimal(each), 1], wide) for each in ("-0.01", "0")),
+        "rounded": ([2**53 + 1, 2**60], [2.0**53, 2.0**60]),
+        "signed": ([1, 0], [1.5, -0.0]),
+    }
+    before, after = (version(pa.table({"id": [1, 2]} | {k: v[n] for k, v in columns.items()})) for n in range(2))
+    assert diff(before, after, key="id").changed_by_column == dict.fromkeys(columns, 1)

@@ -7,7 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from replica.datasets.content import DataWarning, NoData, WrongKey
+from replica.datasets.content import Data, DataWarning, NoData, WrongKey
+from replica.datasets.content.samples import Shard
 from replica.metadata import InvalidValue
 
 SOURCES = [
@@ -191,3 +192,26 @@ def test_a_copy_survives_an_edit_and_publishing_in_place_says_that_it_does_not(m
     assert "published in place" in caplog.text
     write(tmp_path / "source", {"t.csv": "a,b\n3,4\n"})
     assert list(md.open(copy)) == [{"a": 1, "b": 2}]
+
+
+def test_a_split_of_another_part_does_not_undo_the_first_selection(md):
+    rows = publish(md, "dataset", "d", data={"id": [1, 2]}, key="id")
+    halves = publish(md, "split", "halves", [rows], data={"id": [1, 2], "part": ["train", "test"]})
+    folds = publish(md, "split", "folds", [rows], data={"id": [1, 2], "fold": [0, 0]})
+    train = md.open(md.package("p", [rows, halves, folds])).split("train")
+    assert list(train.splits) == ["train", "test"]
+    with pytest.raises(NoData, match="different parts"):
+        train.split("0")
+
+
+def test_a_loader_s_batches_use_the_indexing_of_a_subclass(md, images):
+    class Labels(Data):
+        def __getitem__(self, index):
+            return super().__getitem__(index)["label"]
+
+    class Names(Shard):
+        def __getitem__(self, index):
+            return super().__getitem__(index)["name"]
+
+    assert Labels(images).__getitems__([1, 0]) == [1, 0]
+    assert Names(md.open(images).by_file(), None, 0, 1, "keep").__getitems__([1]) == ["dog/1.png"]

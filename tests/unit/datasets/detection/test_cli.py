@@ -211,3 +211,10 @@ def test_each_round_keeps_the_labels_of_the_rounds_before(small, tmp_path, optio
     assert len(both) == 2 * cells
     run("check", small, option, second)  # replaces a file whose answers were not given back
     assert both <= set(read_labels(second, read_table(small)).cells())
+
+
+def test_rows_of_another_table_are_not_kept_as_corrections(small, tmp_path):
+    (other := tmp_path / "other.csv").write_text("a,b\n" + "".join(f"{n + 100},{n + 200}\n" for n in range(60)))
+    run("check", other, "--rows", tmp_path / "rows.csv")
+    assert "not kept as labels" in run("check", small, "--rows", tmp_path / "rows.csv")
+    assert not read_labels(tmp_path / "rows.csv", read_table(small)).wrong.any()

@@ -55,3 +55,10 @@ def test_violating_rows_count_as_wrong_unless_one_is_labelled_right():
     refuted = detect(table, {0: {name: cells[0] for name, cells in table.items()}}, ["t1&GT(t1.start,t1.end)"])
     assert refuted.violations == found.violations
     assert not refuted.wrong[20::20].any(axis=1).all()
+
+
+def test_findings_that_0_4_pickled_have_no_violations():
+    found = detect({"a": ["x", "y"] * 10})
+    restored = object.__new__(type(found))
+    restored.__setstate__(found.__getstate__()[:6])
+    assert (restored.violations, restored.table) == ((), found.table)

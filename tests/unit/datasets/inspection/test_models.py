@@ -147,3 +147,13 @@ def test_a_refitted_perceptron_is_not_read_from_the_cache(tmp_path):
     assert inspect(model, POINTS, labels, "correlation", cache=tmp_path).sheets[0].score[0, 0] > 0.7
     network.coefs_ = [-np.eye(3)] * 2
     assert inspect(model, POINTS, labels, "correlation", cache=tmp_path).sheets[0].score[0, 0] < -0.7
+
+
+@pytest.mark.pytorch
+def test_a_given_version_does_not_keep_the_cached_layers_and_axes(tmp_path):
+    torch = pytest.importorskip("torch", reason="needs PyTorch")
+    module = torch.nn.Sequential(torch.nn.Linear(3, 4), torch.nn.Linear(4, 2))
+    for layer, units in (("0", 4), ("1", 2)):
+        model = torch_model(module, [layer], version="1")
+        found = inspect(model, POINTS, annotated({"right": POINTS[:, 0] > 0}), "correlation", cache=tmp_path)
+        assert len(found.sheets[0].score) == units
