@@ -22,6 +22,8 @@ COMMANDS = {
     "synod certs": ("certs", "security"),
     "synod console": ("console", "console"),
     "synod data check": ("detection", "error-detection"),
+    "synod data diff": ("data", "explore-data"),
+    "synod data profile": ("data", "explore-data"),
     "synod data evaluate": ("detection", "error-detection"),
     "synod data publish": ("data", "datasets"),
     "synod data read": ("data", "datasets"),
@@ -33,6 +35,7 @@ COMMANDS = {
 FEATURES = {
     "deploy.certificates:CertificateAuthority": ("certs", "security"),
     "replica.console.artifacts.s3:": ("data", "datasets"),
+    "replica.console.pages.data:_read_data": ("data", "explore-data"),
     "replica.dask_pool:DaskPool": ("dask", "many-hosts"),
     "replica.datasets.content.data:Data": ("data", "datasets"),
     "replica.datasets.content.file_store:_put": ("data", "datasets"),

@@ -19,7 +19,9 @@ from replica.datasets.detection.profile import Profile
 from replica.datasets.detection.progress import Progress, silent
 from replica.datasets.detection.propagation import propagate
 from replica.datasets.detection.stacking import KINDS, StageWeights, misplacement_factors, without_context
+from replica.datasets.detection.substitutions import Substitutions
 from replica.datasets.detection.table import Floats, Table
+from replica.datasets.detection.violations import enforce, find_violations
 from replica.datasets.detection.voting import GroupVote
 
 THRESHOLD = 0.5
@@ -54,7 +56,8 @@ class Detector:
         table, shape = self.table, self._missing.shape
         self._progress("scoring cells", 0, 1)
         with threadpool_limits(limits=1, user_api="blas"):
-            predictions = Predictions(table, self._model.predict(labels, settings))
+            substitutions = Substitutions(table, labels)
+            predictions = Predictions(table, self._model.predict(labels.select(~substitutions.explained), settings))
             dependencies = []
             for done, vote in enumerate(self._votes):
                 self._progress("checking dependencies", done, len(self._votes))
@@ -62,9 +65,13 @@ class Detector:
             self._progress("applying labels", 0, 1)
             if len(labels):
                 self._calibrate_and_propagate(labels, predictions, settings)
+            substitutions.apply(predictions)
         predictions.apply_labels(labels)
         labelled = np.zeros(shape, dtype=bool)
         labelled[labels.columns, labels.rows] = True
+        violations = find_violations(table, self._model.profile.constraints)
+        for constraint in violations:
+            enforce(table, constraint, predictions.probabilities, labelled, THRESHOLD)
         return Findings(
             table,
             predictions.probabilities.T.copy(),
@@ -72,6 +79,7 @@ class Detector:
             labelled.T.copy(),
             dependencies=tuple(each for each in dependencies if each.confidence > THRESHOLD),
             suggested={column: (predictions.values(column), codes) for column, codes in predictions.suggested.items()},
+            violations=tuple(violations.values()),
         )
 
     def _calibrate_and_propagate(self, labels: Labels, predictions: Predictions, settings: Settings) -> None:
@@ -111,7 +119,7 @@ def detect(
         table: A pandas or Polars data frame, an Arrow table, or a mapping of column names to values.
         examples: Corrected rows by zero-based position, as a mapping or a pandas data frame with that index. A random
             sample of 10 to 100 rows is enough. Without examples, detection relies on discovered dependencies and
-            synthetic errors.
+            synthetic errors. Several rounds of labelling are given as a list.
         constraints: Functional dependencies such as ``ZipCode -> City``, or denial constraints, one per string.
         progress: Called with the name of the current stage, its completed steps and its total steps.
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from typing import Any, Final
 
 import numpy as np
@@ -13,6 +13,7 @@ from numpy.typing import NDArray
 from replica.datasets.detection.dependencies import Dependency, groups_of, present_codes
 from replica.datasets.detection.table import Floats, Ints, Table, position
 from replica.datasets.detection.values import form
+from replica.datasets.detection.violations import Violation
 from replica.extras import extra
 
 CANDIDATES: Final = 30
@@ -47,6 +48,7 @@ class Findings:
         labelled: Boolean mask of the labelled cells.
         dependencies: The declared and discovered dependencies that the labels do not refute.
         suggested: Per column, the values and each row's index into them. Use `suggestion` to read it.
+        violations: The declared constraints that do not hold, whatever the labels say.
     """
 
     table: Table
@@ -55,6 +57,12 @@ class Findings:
     labelled: NDArray[np.bool_]
     dependencies: tuple[Dependency, ...] = ()
     suggested: Mapping[int, tuple[tuple[str, ...], Ints]] = field(default_factory=dict)
+    violations: tuple[Violation, ...] = ()
+
+    def __setstate__(self, state: list[Any]) -> None:
+        """Restore a pickle. One of 0.4.0 has no violations."""
+        for each, value in zip(fields(self), (*state, ()), strict=False):
+            object.__setattr__(self, each.name, value)
 
     @property
     def wrong(self) -> NDArray[np.bool_]:
