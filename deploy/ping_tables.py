@@ -16,6 +16,9 @@ from typing import Final, NamedTuple
 TITLE_LINES_MAX: Final = 4
 """Lines before the first time, including the header."""
 
+ROUND_TRIP_MS_MAX: Final = 100_000
+"""A larger figure is something else, such as a timestamp."""
+
 _SEPARATORS: Final = ("\t", "|", ";", ",", "  ", " ")
 
 _UNITS_MS: Final = {
@@ -28,30 +31,33 @@ _UNIT: Final = "|".join(_UNITS_MS)
 _TIME: Final = re.compile(rf"(\d+(?:[.,]\d*)?(?:e[-+]?\d\d?)?|\.\d+) *({_UNIT})?", re.IGNORECASE)
 _NO_TIME: Final = re.compile(r"[-\u2013\u2014*?x]*|n/?a|nan|none|null|timeout", re.IGNORECASE)
 _DETACHED_UNIT: Final = re.compile(rf"(?<=\s)([\d.,]+) +({_UNIT})(?!\S)", re.IGNORECASE)
-_STATED_UNIT: Final = re.compile(
-    rf"(?:[(\[]|\bin |, ?|(?:rtt|time|ping|latency|avg|mean|median|trip)s?[ _])({_UNIT})(?![\w-])|^({_UNIT})$",
-    re.IGNORECASE,
+_WORD_BREAK: Final = re.compile(r"[\W_]+|(?<=[a-z])(?=[A-Z])")
+# "s" and "us" are also a plural and a country, and "second" is an ordinal, so these count only in certain places.
+_PLAIN_UNIT: Final = "|".join(unit for unit in _UNITS_MS if unit not in {"s", "us", "ns", "second"})
+_TITLE_UNIT: Final = re.compile(
+    rf"(?<!\d )(?<!per )(?<!few )(?<![\w-])(?i:({_PLAIN_UNIT}))(?![\w-]|[:=] ?\d)"
+    r"|(?:\B[(\[]|(?i:rtt|time|latency|delay)[(\[])(s|us|ns)[)\]]"
+    r"|(?:^|(?i:\bin|unit|rtt|time|ping|latency|delay|avg|mean|median|trip)s?[ _,:/]+)(s|us|ns)(?=[ ,]*$|[,.;:)]| \()"
 )
 _ONE_WAY: Final = re.compile(r"one[-_ ]way", re.IGNORECASE)
-_RULE: Final = re.compile(r"[-=+|:\s]*")
+_ROUND_TRIP: Final = re.compile(r"round[-_ ]?trip|rtt", re.IGNORECASE)
+_RULE: Final = re.compile(r'[-=+|:,;"\s]*')
 _ARROW: Final = re.compile(r"\s*(?:<?-+>|[\u2192\u2194])\s*")
 _CORNER: Final = re.compile(
     rf"(?:from|to|sites?|regions?|zones?|rtt|pings?|latency|{_UNIT})|.*[\\/()\[\]].*", re.IGNORECASE
 )
 _COLUMNS: Final = (("from", "source", "src"), ("to", "destination", "dest", "dst", "target"))
 _TIME_COLUMNS: Final = (
-    "median",
-    "p50",
-    "avg",
-    "average",
-    "mean",
-    "rtt",
-    "time",
-    "ping",
-    "latency",
-    "round",
+    *("median", "p50", "avg", "average", "mean", "rtt", "latency", "round", "ping", "delay", "duration"),
     *_UNITS_MS,
+    "time",
 )
+"""In order of preference. Beside any of the others, "time" is a timestamp."""
+
+_OTHER_MEASURES: Final = frozenset(
+    {"loss", "lost", "jitter", "count", "sent", "received", "std", "stddev", "mdev", "timeout", "timestamp", "id"}
+)
+_SUMMARIES: Final = frozenset({"average", "avg", "mean", "median", "total"})
 
 
 class PingTableError(ValueError):
@@ -73,8 +79,9 @@ class _Ping(NamedTuple):
 class _Table(NamedTuple):
     sites: list[str]
     pings: list[_Ping]
-    headings: list[str]
-    """The texts that may state a unit, the most specific first."""
+    heading: str
+    """The header of the column of times, or the corner of a matrix."""
+    titles: list[str]
 
 
 def parse_pings(text: str) -> tuple[tuple[str, ...], dict[tuple[str, str], float]]:
@@ -94,7 +101,7 @@ def parse_pings(text: str) -> tuple[tuple[str, ...], dict[tuple[str, str], float
         except PingTableError as error:
             errors.append(error)
         else:
-            return tuple(dict.fromkeys(table.sites)), _round_trips(table.pings, [*table.headings, *comments])
+            return tuple(dict.fromkeys(table.sites)), _round_trips(table, [*table.titles, *comments])
     raise errors[0] if errors else PingTableError("it has neither a matrix of times nor rows of from, to and time")
 
 
@@ -117,9 +124,11 @@ def _is_value(cell: str) -> bool:
 def _read(lines: Sequence[_Line]) -> _Table:
     if not lines:
         raise PingTableError("it is empty")
+    while all(len(line.cells) > 1 and not line.cells[0] for line in lines):  # a spreadsheet's empty first column
+        lines = [_Line(line.number, line.cells[1:]) for line in lines]
     for index, line in enumerate(lines[:TITLE_LINES_MAX]):
         if columns := _named_columns(line.cells):
-            return _read_rows(lines[index + 1 :], columns, [line.cells[columns[2]], *_titles(lines[:index])])
+            return _read_rows(lines[index + 1 :], line.cells, columns, _titles(lines[:index]))
     if all(map(_is_value, lines[-1].cells[1:2])):
         for index in reversed(range(min(TITLE_LINES_MAX, len(lines) - 1))):
             labels, header = {line.cells[0] for line in lines[index + 1 :]}, lines[index].cells
@@ -131,7 +140,11 @@ def _read(lines: Sequence[_Line]) -> _Table:
 
 
 def _titles(lines: Sequence[_Line]) -> list[str]:
-    return [", ".join(line.cells) for line in lines] + [" ".join(line.cells) for line in lines]
+    return [" ".join(line.cells).strip() for line in lines]
+
+
+def _words(cell: str) -> list[str]:
+    return [word.lower() for word in _WORD_BREAK.split(cell) if word]
 
 
 # ---------------------------------------------------------------------------------------------------------------- rows
@@ -139,14 +152,14 @@ def _titles(lines: Sequence[_Line]) -> list[str]:
 
 def _named_columns(header: Sequence[str]) -> tuple[int, int, int] | None:
     """Return the positions of from, to and time if the line names them."""
-    words = [set(re.split(r"[\W_]+", cell.lower())) for cell in header]
+    words = [set() if _OTHER_MEASURES.intersection(cell) else set(cell) for cell in map(_words, header)]
     found: list[int] = []
     for names in (*_COLUMNS, _TIME_COLUMNS):
         positions = [at for name in names for at, cell in enumerate(words) if name in cell and at not in found]
         if not positions:
             return None
         found.append(positions[0])
-    is_prose = len(header) > 3 and min(found) > 0 and abs(found[0] - found[1]) > 1  # "Pings from here to there"
+    is_prose = len(header) > 3 and min(found[:2]) > 0 and abs(found[0] - found[1]) > 1  # "Pings from here to there"
     return None if is_prose else (found[0], found[1], found[2])
 
 
@@ -165,19 +178,27 @@ def _read_plain_rows(lines: Sequence[_Line]) -> _Table:
             raise PingTableError(
                 f"line {line.number} is not from, to and time, and no header names the rows of a matrix"
             )
-    headings = [cell for line in lines[:first] for cell in line.cells[2:3]]
-    return _read_rows(lines[first:], (0, 1, 2), headings + _titles(lines[:first]))
+    header = lines[first - 1].cells if first and len(lines[first - 1].cells) == 3 else []
+    heading = header[2] if header and header[2].islower() and header[1].lower() != "in" else ""
+    return _read_rows(lines[first:], ["", "", heading], (0, 1, 2), _titles(lines[:first]))
 
 
-def _read_rows(lines: Sequence[_Line], columns: tuple[int, int, int], headings: list[str]) -> _Table:
+def _read_rows(lines: Sequence[_Line], header: list[str], columns: tuple[int, int, int], titles: list[str]) -> _Table:
+    units = next((at for at, cell in enumerate(header) if cell.lower() in {"unit", "units"}), columns[2] + 1)
     pings = []
     for line in lines:
         if len(line.cells) <= max(columns):
             raise PingTableError(f"line {line.number} lacks from, to or time")
-        if columns[2] == 2 and len(line.cells) == 4 and line.cells[3].lower() in _UNITS_MS:
-            line.cells[2] += line.cells[3]
+        if units < len(line.cells) and line.cells[units].lower() in _UNITS_MS:
+            line.cells[columns[2]] += line.cells[units] if _TIME.fullmatch(line.cells[columns[2]]) else ""
+            line.cells[units] = "" if units >= len(header) else line.cells[units]
+        if any(line.cells[len(header) :]):
+            raise PingTableError(
+                f"line {line.number} has more cells than the header; a name or a time may contain the separator"
+            )
         pings.append(_Ping(line.number, *(line.cells[column] for column in columns)))
-    return _check(_Table([site for ping in pings for site in (ping.source, ping.target)], pings, headings))
+    sites = [site for ping in pings for site in (ping.source, ping.target)]
+    return _check(_Table(sites, pings, header[columns[2]], titles))
 
 
 # -------------------------------------------------------------------------------------------------------------- matrix
@@ -213,7 +234,7 @@ def _read_matrix(header: _Line, rows: Sequence[_Line], titles: list[str]) -> _Ta
         for column, time in zip(spanned, row.cells[1:], strict=True)
     ]
     sites = [*labels, *columns] if labels[0] not in columns else [*columns, *labels]
-    return _check(_Table(sites, pings, [*corner, " ".join(corner), *titles]))
+    return _check(_Table(sites, pings, "", [" ".join(corner).strip(), *titles]))
 
 
 def _spans(rows: Sequence[_Line], columns: list[str]) -> list[list[str]]:
@@ -246,24 +267,64 @@ def _check(table: _Table) -> _Table:
             raise PingTableError(f"line {ping.line}: {ping.time!r} is not a time, such as 12.5 or 12.5 ms")
         if not (ping.source and ping.target and (ping.source + ping.target).isprintable()):
             raise PingTableError(f"line {ping.line}: a site needs a name, without control characters")
+    if summary := next((site for site in table.sites if site.lower() in _SUMMARIES), None):
+        raise PingTableError(f"{summary!r} is a summary and not a site; remove its row or column")
     if not table.pings:
         raise PingTableError("it has no times")
     return table
 
 
-def _round_trips(pings: Sequence[_Ping], headings: Sequence[str]) -> dict[tuple[str, str], float]:
-    stated = next(filter(None, map(_STATED_UNIT.search, headings)), None)
-    default_unit = (stated[1] or stated[2]) if stated else "ms"
-    legs = 2 if any(map(_ONE_WAY.search, headings)) else 1
-    times = [(ping, match) for ping in pings if (match := _TIME.fullmatch(ping.time))]
-    commas = [(ping, match[1]) for ping, match in times if "," in match[1]]
-    if commas and all(re.fullmatch(r"[1-9]\d{0,2},\d{3}", number) for _, number in commas):
-        ping, number = commas[0]
-        raise PingTableError(
-            f"line {ping.line}: the comma in {number} may mark decimals or thousands; write a point, or nothing"
-        )
-    samples = defaultdict(list)
+def _default_unit_ms(heading: str, titles: Sequence[str]) -> float:
+    """Return the unit of the times that state none: that of their heading, or else of the titles, or else 1 ms."""
+    if unit := next((word for word in reversed(_words(heading)) if word in _UNITS_MS), None):
+        return _UNITS_MS[unit]
+    stated = {"".join(groups).lower() for title in titles for groups in _TITLE_UNIT.findall(title)}
+    if len(units_ms := {_UNITS_MS[unit] for unit in stated}) > 1:
+        raise PingTableError(f"its titles and comments name more than one unit ({', '.join(sorted(stated))}); keep one")
+    return units_ms.pop() if units_ms else 1.0
+
+
+def _legs(texts: Sequence[str]) -> int:
+    """Return 2 if the times are one-way delays, and 1 if they are round trips."""
+    if not any(map(_ONE_WAY.search, texts)):
+        return 1
+    if any(map(_ROUND_TRIP.search, texts)):
+        raise PingTableError("its headings and comments mention both one-way delays and round trips; keep one")
+    return 2
+
+
+def _require_clear_decimals(numbers: Sequence[tuple[_Ping, str]]) -> None:
+    """Refuse 1,200 unless other times have a decimal comma, and 1.200 if they do."""
+    grouped = [(ping, number) for ping, number in numbers if re.fullmatch(r"[1-9]\d{0,2}[.,]\d{3}", number)]
+    has_decimal_comma = sum("," in number for _, number in numbers) > sum("," in number for _, number in grouped)
+    for ping, number in grouped:
+        if ("." if has_decimal_comma else ",") in number:
+            raise PingTableError(
+                f"line {ping.line}: the mark in {number} may be for decimals or thousands; "
+                "write a point for all decimals, and nothing for thousands"
+            )
+
+
+def _round_trips(table: _Table, titles: Sequence[str]) -> dict[tuple[str, str], float]:
+    default_ms, legs = _default_unit_ms(table.heading, titles), _legs([table.heading, *titles])
+    times = [(ping, match) for ping in table.pings if (match := _TIME.fullmatch(ping.time))]
+    _require_clear_decimals([(ping, match[1]) for ping, match in times])
+    samples: dict[tuple[str, str], list[float]] = defaultdict(list)
+    zeros = []
     for ping, match in times:
-        unit_ms = _UNITS_MS[(match[2] or default_unit).lower()]
-        samples[ping.source, ping.target].append(legs * unit_ms * float(match[1].replace(",", ".")))
+        unit_ms = _UNITS_MS[match[2].lower()] if match[2] else default_ms
+        trip_ms = legs * unit_ms * float(match[1].replace(",", "."))
+        if trip_ms > ROUND_TRIP_MS_MAX:
+            raise PingTableError(
+                f"line {ping.line}: {ping.time} is too long for a round trip; check its column and unit"
+            )
+        if trip_ms or ping.source == ping.target:
+            samples[ping.source, ping.target].append(trip_ms)
+        else:  # zeros fill the unused triangle, and stand for failed pings
+            zeros.append(ping)
+    for line, source, target, _ in zeros:
+        if (source, target) not in samples and (target, source) not in samples:
+            raise PingTableError(
+                f"line {line}: 0 between {source} and {target} is no measurement; write their time, such as 0.2"
+            )
     return {pair: round(median(times_ms), 6) for pair, times_ms in samples.items()}

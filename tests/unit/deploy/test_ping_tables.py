@@ -27,6 +27,13 @@ TABLES = {
     "rows with another header": "here;there;us\na;b;10000\na;c;20000\nb;c;30500\n",
     "one-way delays": "One-way delay (ms)\na b 5\na c 10\nb c 15.25\n",
     "unequal directions": "a b 5\nb a 15\na c 20\nb c 30.5\n",
+    "a triangle padded with zeros": ",a,b,c\na,0,10,20\nb,0,0,30.5\nc,0,0,0\n",
+    "empty rows and an empty column": ",Pings,,,\n,,,,\n,,a,b,c\n,a,,10,20\n,b,,,30.5\n,,,,\n",
+    "a timestamp": "time,from,to,ping\n1700000000,a,b,10\n1700000001,a,c,20\n1700000002,b,c,30.5\n",
+    "other statistics": "from,to,avg_loss,ping_count,latency\na,b,1,5,10\na,c,1,5,20\nb,c,1,5,30.5\n",
+    "a column of units": "from,to,rtt,note,unit\na,b,0.01,x,s\na,c,20,x,ms\nb,c,30500,x,us\n",
+    "a unit after any word": "from,to,rtt_p50_us\na,b,10000\na,c,20000\nb,c,30500\n",
+    "a unit in camel case": "from,to,rttUs\na,b,10000\na,c,20000\nb,c,30500\n",
 }
 
 
@@ -46,6 +53,20 @@ def test_every_usual_form_gives_the_same_network(load, name):
     topology = load(TABLES[name])
     assert topology.regions.names == ("a", "b", "c")
     assert [topology.round_trip(*pair) for pair in combinations("abc", 2)] == [10, 20, 30.5]
+
+
+@pytest.mark.parametrize(
+    ("title", "trip_ms"),
+    [
+        *((title, 7) for title in ("Latency US regions", "Pings in US", "Regions (US)", "Pings for eu, us, asia")),
+        *((title, 7) for title in ("Pings in us and eu", "Pings every 5 seconds", "# timeout in seconds: 2")),
+        *((title, 7) for title in ("Ping time from site to site", "Second attempt", "Pings of our site(s)")),
+        *((title, 7000) for title in ("Latency / s", "Unit: seconds", "RTT (s)", "# times in seconds")),
+        *((title, 0.007) for title in ("Microseconds between zones", "RTT, us", "Pings in us", "Zones [us]")),
+    ],
+)
+def test_only_a_unit_in_a_title_scales_the_times(load, title, trip_ms):
+    assert load(f"{title}\n,a,b\na,,7\nb,,\n").round_trip("a", "b") == trip_ms
 
 
 @pytest.mark.parametrize(
@@ -80,6 +101,14 @@ def test_sites_may_have_any_name(load, text, names):
         ("a,\x1b[2J,1\n", "control characters"),
         ('[regions]\nnames = ["a"]\n', "or a .toml file"),
         ("", "it is empty"),
+        ("from,to,rtt\na,b,10,5\n", "line 2 has more cells than the header"),
+        ("from to rtt\nzone a 1 10\n", "line 2 has more cells than the header"),
+        (",a,b,c\na,0,10,0\nb,10,0,30\nc,0,30,0\n", "line 2: 0 between a and c"),
+        ("a;b;1.200\na;c;20,5\nb;c;30\n", "decimals or thousands"),
+        ("Round trips, not one-way\na,b,10\n", "both one-way delays and round trips"),
+        ("# in seconds\n# in ms\na,b,10\n", "more than one unit"),
+        ("time,from,to,value\n1700000000,a,b,10\n", "too long for a round trip"),
+        (",a,b\na,0,10\nb,10,0\nAverage,5,5\n", "'Average' is a summary"),
     ],
 )
 def test_nothing_is_guessed(load, text, message):
