@@ -104,7 +104,8 @@ def _move(
     changes = order_changes(
         cluster.regions, candidate.placement, leader=cluster.leader, survive_regions=scenario.survive_regions
     )
-    endpoints, commands = list(cluster.endpoints), []
+    known = list(dict.fromkeys([*cluster.endpoints, *cluster.member_endpoints]))
+    endpoints, commands = list(known), []
 
     def target() -> list[str]:
         return ["--folder", directory] if directory else ["--endpoints", ",".join(endpoints), *tls]
@@ -118,7 +119,7 @@ def _move(
     declared, is_preferred = set(cluster.declared_regions), False
     for change in changes:
         if not change.removed:
-            number = len(endpoints) - len(cluster.endpoints) + 1
+            number = len(endpoints) - len(known) + 1
             addresses = [] if directory else ["--peer", f"PEER_{number}", "--client", f"CLIENT_{number}"]
             commands.append(
                 _synod("member", "add", "--region", change.region, *addresses, *_option_flags(timeouts), *target())
@@ -139,7 +140,7 @@ def _move(
         title += (
             f". After {weak} of the member changes it survives the loss of fewer regions than asked, until the next"
         )
-    if not directory and len(endpoints) > len(cluster.endpoints):
+    if not directory and len(endpoints) > len(known):
         title += (
             ". Replace PEER_n and CLIENT_n with the addresses of the new replicas; "
             "`member add` says how to start one that is not running"

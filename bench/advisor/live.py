@@ -21,6 +21,8 @@ class LiveCluster(msgspec.Struct, frozen=True, kw_only=True):
     """A running cluster."""
 
     endpoints: tuple[str, ...]
+    member_endpoints: tuple[str, ...] = ()
+    """Those of all members that answered, since a member change may remove the ones in ``endpoints``."""
     protocol: str
     options: dict[str, str]
     leader: str
@@ -50,6 +52,7 @@ def inspect_cluster(endpoints: Sequence[str], access: admin.Access) -> LiveClust
     advertised = [frozenset(member.protocols) for member in members]
     return LiveCluster(
         endpoints=tuple(endpoints),
+        member_endpoints=tuple(addresses.values()),
         protocol=status.protocol,
         options=dict(status.options),
         leader=regions.get(status.leader, ""),

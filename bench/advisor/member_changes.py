@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
+from functools import cache
 from itertools import accumulate
 from typing import NamedTuple
 
@@ -36,9 +37,19 @@ def order_changes(
         region, removed = change
         return regions - Counter([region]) if removed else regions + Counter([region])
 
-    def safety(change: tuple[str, int]) -> tuple[bool, int, bool, bool]:
+    @cache
+    def has_safe_order(sites: tuple[str, ...]) -> bool:
+        """Return True if members in ``sites`` survive what was asked, and can do so all the way to the placement."""
+        now = Counter(sites)
+        if len(sites) < smallest or _survived(now.values()) < survive_regions:
+            return False
+        steps = [now + Counter([site]) for site in wanted - now] + [now - Counter([site]) for site in now - wanted]
+        return not steps or any(has_safe_order(tuple(sorted(step.elements()))) for step in steps)
+
+    def safety(change: tuple[str, int]) -> tuple[bool, bool, int, bool, bool]:
         left = after(change)
         return (
+            has_safe_order(tuple(sorted(left.elements()))),
             left.total() >= smallest,
             min(survive_regions, _survived(left.values())),
             not change[1],

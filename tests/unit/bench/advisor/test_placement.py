@@ -181,6 +181,11 @@ def test_member_changes_reach_the_placement_and_never_shrink_the_cluster_on_the_
         assert sorted(members.values()) == sorted(wanted)
 
 
+def test_member_changes_avoid_a_step_after_which_every_order_is_unsafe():
+    changes = order_changes(dict(enumerate("aabbcc", 1)), "acd", leader="a", survive_regions=1)
+    assert [change.survives_regions for change in changes] == [1] * 5
+
+
 @pytest.fixture
 def pings(invoke):
     Path("pings.txt").write_text(PINGS)

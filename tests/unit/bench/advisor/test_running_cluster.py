@@ -14,6 +14,7 @@ def ask_about(ask, monkeypatch):
     def run(arguments, *, protocol="multipaxos", trip_ms=40.0, declared="abc", **options):
         cluster = LiveCluster(
             endpoints=("127.0.0.1:1",),
+            member_endpoints=("127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"),
             protocol=protocol,
             options=options,
             leader="a",
@@ -50,6 +51,13 @@ def test_members_are_added_before_the_leader_moves_and_others_are_removed(ask_ab
         "member remove 2",
         "member remove 3",
     ]
+
+
+def test_the_commands_reach_the_cluster_after_the_given_endpoint_is_removed(ask_about):
+    advice = ask_about("--place --replicas 1 --clients c --protocol multipaxos")
+    assert advice["procedures"][1]["commands"][-1].endswith(
+        "member remove 1 --endpoints 127.0.0.1:1,127.0.0.1:2,127.0.0.1:3"
+    )
 
 
 def test_flexible_quorums_become_majorities_while_the_members_change(ask_about):
