@@ -159,7 +159,7 @@ def _named_columns(header: Sequence[str]) -> tuple[int, int, int] | None:
         if not positions:
             return None
         found.append(positions[0])
-    is_prose = len(header) > 3 and min(found) > 0 and abs(found[0] - found[1]) > 1  # "Pings from here to there"
+    is_prose = len(header) > 3 and min(found[:2]) > 0 and abs(found[0] - found[1]) > 1  # "Pings from here to there"
     return None if is_prose else (found[0], found[1], found[2])
 
 

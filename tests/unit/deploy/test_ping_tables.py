@@ -60,7 +60,7 @@ def test_every_usual_form_gives_the_same_network(load, name):
     [
         *((title, 7) for title in ("Latency US regions", "Pings in US", "Regions (US)", "Pings for eu, us, asia")),
         *((title, 7) for title in ("Pings in us and eu", "Pings every 5 seconds", "# timeout in seconds: 2")),
-        *((title, 7) for title in ("Second attempt", "Pings of our site(s)")),
+        *((title, 7) for title in ("Ping time from site to site", "Second attempt", "Pings of our site(s)")),
         *((title, 7000) for title in ("Latency / s", "Unit: seconds", "RTT (s)", "# times in seconds")),
         *((title, 0.007) for title in ("Microseconds between zones", "RTT, us", "Pings in us", "Zones [us]")),
     ],
