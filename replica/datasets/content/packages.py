@@ -9,25 +9,39 @@ from __future__ import annotations
 
 import posixpath
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
 from replica.datasets.content.errors import ContentError, WrongKey, warn_about
 from replica.datasets.content.joins import JoinedTable
-from replica.datasets.content.manifest import MANIFEST, PATH
+from replica.datasets.content.manifest import MANIFEST, PATH, Manifest
 from replica.datasets.interfaces import ANNOTATION, SPLIT, is_report
 
 if TYPE_CHECKING:
-    from replica.datasets.content.data import Data
     from replica.datasets.content.table import Table
 
 PATH_COLUMNS: Final = ("name", "file_name", "filename", "file", "path", "file_path", "filepath")
 """In a part without a key, the first of these columns names the files."""
 
 
-def join_to_rows(parts: Mapping[str, Data], rows: Table, key: tuple[str, ...]) -> list[JoinedTable]:
+class Part(Protocol):
+    """What a package needs of the `Data` of an annotation or a split."""
+
+    @property
+    def artifact(self) -> Any: ...
+
+    @property
+    def manifest(self) -> Manifest: ...
+
+    @property
+    def is_table(self) -> bool: ...
+
+    def _all_rows(self) -> Any: ...
+
+
+def join_to_rows(parts: Mapping[str, Part], rows: Table, key: tuple[str, ...]) -> list[JoinedTable]:
     """Return the joins for a table with this key. One of several files may also be keyed by path. Raises `WrongKey`."""
     columns, paths = rows.schema.names, rows.file_names
     taken, found = list(columns), []
@@ -46,7 +60,7 @@ def join_to_rows(parts: Mapping[str, Data], rows: Table, key: tuple[str, ...]) -
     return found
 
 
-def join_to_files(parts: Mapping[str, Data], samples: Any) -> list[JoinedTable]:
+def join_to_files(parts: Mapping[str, Part], samples: Any) -> list[JoinedTable]:
     """Return the joins for files, given the table of `FileSamples.describe`. Raises `WrongKey`."""
     taken, found = [*samples.column_names, "name", "content"], []
     for label, (part, table) in _read_tables(parts).items():
@@ -65,7 +79,7 @@ def _path_key(table: Any) -> tuple[str, ...]:
 
 
 def _join_by_path(
-    label: str, part: Data, table: Any, key: tuple[str, ...], taken: list[str], *, samples: Any
+    label: str, part: Part, table: Any, key: tuple[str, ...], taken: list[str], *, samples: Any
 ) -> JoinedTable:
     paths = table.column(key[0]).to_pylist()
     if len(key) > 1 or not all(isinstance(each, str) for each in paths):
@@ -91,13 +105,13 @@ def _check_matches(joined: JoinedTable, samples: Any) -> JoinedTable:
     return joined
 
 
-def _join(label: str, part: Data, table: Any, key: tuple[str, ...], taken: list[str]) -> JoinedTable:
+def _join(label: str, part: Part, table: Any, key: tuple[str, ...], taken: list[str]) -> JoinedTable:
     joined = JoinedTable(table, key, label, taken, is_split=part.artifact.type == SPLIT, unique=part.manifest.unique)
     taken += joined.names
     return joined
 
 
-def _read_tables(parts: Mapping[str, Data]) -> dict[str, tuple[Data, Any]]:
+def _read_tables(parts: Mapping[str, Part]) -> dict[str, tuple[Part, Any]]:
     """Read the splits, and those annotations that are tables."""
     found = {}
     for label, part in parts.items():
