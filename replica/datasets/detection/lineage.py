@@ -6,11 +6,11 @@ probable errors; the full list belongs in a file, which it references by URI and
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from replica.datasets.content import ContentError, Data
-from replica.datasets.content.errors import warn_about
 from replica.datasets.detection.findings import Findings
 from replica.datasets.detection.matching import Match, match_rows
 from replica.datasets.detection.table import Ints
@@ -43,7 +43,7 @@ def annotate(
     """Publish findings as an annotation of a published dataset version.
 
     The checked rows are matched with the version's by key or content, so the annotation numbers them as the version
-    does. If the version cannot be read, the findings are published as they are, with a `DataWarning`.
+    does. If the version cannot be read, the findings are published as they are, and a warning is logged.
 
     Args:
         metadata: The metadata store that holds the version.
@@ -70,7 +70,10 @@ def annotate(
         file = {"data": _as_columns(findings, match.rows), "key": ()}
     made = publish_report(metadata, [data.artifact], "errors", properties, name=name, **file)
     if problem is not None:
-        warn_about(data.name, f"the findings were attached without checking that they are about its rows: {problem}")
+        # Logged, because a filter that turns warnings into errors would raise after the annotation is published.
+        logging.getLogger("synod.datasets").warning(
+            "%s: the findings were attached without checking that they are about its rows: %s", data.name, problem
+        )
     return made
 
 

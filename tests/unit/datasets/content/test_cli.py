@@ -72,7 +72,9 @@ def test_a_guess_gives_a_warning_unless_flags_are_set(run, tmp_path):
     said = run("publish", "t", path)
     assert said.count("Warning: t: t.csv:") == 2
     flags = ["--names", "n,name", "--encoding", "cp1252"]
-    assert run("publish", "t", path, *flags, "--thousands", ".", "--type", "n=float").startswith("published t@1.1.0\n")
+    assert (
+        run("publish", "t", path, *flags, "--thousands", ".", "--type", "n=float", "--no-copy") == "published t@1.1.0\n"
+    )
     assert run("read", "t", "--limit", 1).split() == ["n", "name", "1200.0", "José"]
     assert "windows-1252" in run("check", path)
     assert "Warning" not in run("check", path, *flags)

@@ -5,7 +5,6 @@ import pandas as pd
 import pytest
 
 from replica.client import connect
-from replica.datasets.content import DataWarning
 from replica.datasets.detection import Findings, Table, TableError, annotate, detect, read_table, wrong_rows
 from replica.metadata import Metadata, WrongState
 from tests.unit.datasets.detection.tables import labelled, orders, with_errors
@@ -19,13 +18,13 @@ def md(tmp_path, monkeypatch):
         yield Metadata(store)
 
 
-def test_lineage_leads_from_the_data_over_the_findings_to_a_model(md):
+def test_lineage_leads_from_the_data_over_the_findings_to_a_model(md, caplog):
     clean = orders()
     dirty = with_errors(clean)
     found = detect(dirty, labelled(dirty, clean, range(10)))
     data = md.publish(md.draft("dataset", "orders", uri="file:orders.csv"))
-    with pytest.warns(DataWarning, match="without checking"):
-        note = annotate(md, data, found)
+    note = annotate(md, data, found)
+    assert "without checking" in caplog.text
     assert (note.name, note.custom["wrong_cells"]) == ("orders-errors@1.0.0", found.wrong.sum())
     assert wrong_rows(note) == sorted({each.row for each in found.worst()})
     md.define_type("Model")
