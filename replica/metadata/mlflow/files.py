@@ -100,7 +100,8 @@ async def record_upload(
         before = await backend.writer.read_for_update(txn, int(external.value))
         if not isinstance(before, Artifact) or before.state != LIVE:
             raise WrongState(f"{before.label} is archived or purged, and cannot be changed")
-        await backend.assets.rewrite(txn, before, uri=uri, digest=digest)
+        # The new bytes are the run's latest file, which pruning decides by the creation time.
+        await backend.assets.rewrite(txn, before, uri=uri, digest=digest, create_time_ms=now_ms())
 
     await backend.types.define_built_in(FILE_TYPE)
     await backend.db.transact("log artifact", build)

@@ -17,7 +17,9 @@ from replica.console.mlflow.file_names import decode_name, listed_names
 from replica.datasets.content import UnsafeName, download
 from replica.metadata import AsyncMetadata
 from replica.metadata.mlflow.files import record_upload
+from replica.metadata.model import now_ms
 from replica.metadata.tracking.files import fetch_files
+from tests.support.nodes import eventually
 
 PROXY = "/api/2.0/mlflow-artifacts/artifacts"
 API = "/api/2.0/mlflow"
@@ -251,3 +253,13 @@ async def test_a_multipart_upload_without_s3_is_refused_in_the_words_that_mlflow
     assert response.json()["message"].startswith(
         "Multipart upload is not supported for the current artifact repository"
     )
+
+
+async def test_a_file_that_is_uploaded_again_is_the_last_checkpoint(proxy):
+    run_id, directory = await new_run(proxy)
+    for name in ("epoch-3", "epoch-1", "epoch-3"):
+        uploaded_ms = now_ms()
+        await eventually(lambda uploaded_ms=uploaded_ms: now_ms() > uploaded_ms, "the next millisecond")
+        await proxy.http.put(f"{PROXY}/{directory}/{name}", content=name.encode())
+    await proxy.md.prune(run_id, 1, pattern="epoch-*")
+    assert list(await proxy.md.files(run_id)) == ["epoch-3"]
