@@ -1,4 +1,4 @@
-"""The id of a metadata store, which names its directory in an artifact root.
+"""The identity of a metadata store, whose id names its directory in an artifact root, and of its objects.
 
 The id is derived from a random seed in the store, its key prefix, the cluster's identity and, for a store on this
 machine, its directory. A restored cluster or a copied local store therefore has another id, without being rewritten.
@@ -12,6 +12,8 @@ import secrets
 from replica.client import Compare, Get, Put
 from replica.client.port import scheme_of
 from replica.kv.operations import Got, Transacted, Transaction
+from replica.metadata.identifiers import MODEL_PREFIX
+from replica.metadata.model import AnyObject
 from replica.metadata.storage.database import Database
 from replica.metadata.storage.file_paths import hash_path, prefix_tag
 from replica.platforms import home
@@ -58,3 +60,15 @@ class StoreIdentity:
             directory = os.path.realpath(os.path.expanduser(path or home() / "store"))
         digits = hash_path(f"{seed}\0{store.cluster}\0{directory}")[:16].decode()
         return prefix_tag(self._db.keys.prefix.decode()) + digits
+
+
+def is_same_object(
+    found: AnyObject, *, create_time_ms: int, type: str | None = None, external_id: str | None = None
+) -> bool:
+    """Return True if the object that an id or an external id leads to is the one with these immutable fields.
+
+    Neither id is proof: copies of a store allocate the same serial numbers, and jobs reuse their keys. An import drops
+    an external id that is taken, so only two different ones tell objects apart.
+    """
+    ids = {each.removeprefix(MODEL_PREFIX) for each in (found.external_id, external_id) if each is not None}
+    return found.create_time_ms == create_time_ms and type in {None, found.type} and len(ids) < 2
