@@ -21,7 +21,6 @@ from deploy.directory import (
     ClusterError,
     absolute_name,
     cluster_errors,
-    default_directory,
     place_replicas,
 )
 from deploy.disk_faults import HUNG
@@ -35,6 +34,7 @@ from deploy.reconfiguration import Reconfigurer
 from deploy.shaping import LinkRoundTrip, parse_shaping
 from deploy.supervisor import READY_TIMEOUT_S, STOP_TIMEOUT_S, ReplicaStatus, Supervisor
 from deploy.topology import is_topology_file, load_topology
+from replica.cluster_directory import default_directory
 from replica.consensus.timing import require_overridable
 
 if TYPE_CHECKING:

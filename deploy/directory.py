@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -166,8 +165,3 @@ class ClusterDirectory:
         """Return the partition groups as currently saved on disk."""
         with cluster_errors():
             return (load(self.path) if (self.path / FILE_NAME).exists() else self.layout).groups
-
-
-def default_directory() -> Path:
-    """Return the default cluster directory: ``$SYNOD_CLUSTER``, or ``data/cluster``."""
-    return Path(os.environ.get("SYNOD_CLUSTER") or "data/cluster")

@@ -15,9 +15,10 @@ import msgspec
 from deploy.hosts import Host
 from replica.addresses import host_of
 from replica.atomic_files import write_atomically
+from replica.cluster_directory import LAYOUT_FILE
 from replica.textfiles import TextFileError, read_text
 
-FILE_NAME = "cluster.json"
+FILE_NAME = LAYOUT_FILE
 CERTIFICATES = "certs"
 """Subdirectory with the CA and certificates of a TLS cluster."""
 
@@ -116,6 +117,8 @@ class ClusterLayout(msgspec.Struct, kw_only=True):
     """The machines of the driver ``hosts``, as listed when the cluster was created."""
     disk_faults: bool = False
     """True if the replicas' syncs are intercepted, so that they can be delayed (`deploy.disk_faults`)."""
+    in_service: bool = False
+    """True from the start of a replica until the cluster is brought down. Client commands read it too."""
 
     @property
     def replica_image(self) -> str:

@@ -73,6 +73,7 @@ class Supervisor:
     def start(self, replica: ReplicaLayout) -> None:
         with cluster_errors():
             self._driver.start(self._directory.path, self._directory.layout, replica)
+        self._directory.layout.in_service = True
         self._directory.save()
 
     def ensure_running(self, replica: ReplicaLayout) -> None:
@@ -117,6 +118,7 @@ class Supervisor:
             claim.release()
         self._directory.layout.groups = []
         self._directory.layout.places = []
+        self._directory.layout.in_service = False
         self._directory.save(groups=True)
 
     def status(self) -> list[ReplicaStatus]:

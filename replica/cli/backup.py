@@ -54,8 +54,8 @@ def backup(
     """Write all keys, leases, users and roles to FILE, or with - to standard output, while the store keeps serving.
 
     The file is checksummed and independent of the protocol; `synod restore` creates a store from it. FILE must not
-    exist. A backup that is taken without a quorum is marked as possibly behind. Without --endpoints and without a
-    cluster at the default ones, the local store is backed up.
+    exist. A backup that is taken without a quorum is marked as possibly behind. Without --endpoints, --quorum or a
+    cluster on this machine, the local store is backed up.
 
     The files of runs and models are not included: see `synod md backup`.
     """
@@ -72,6 +72,10 @@ def backup(
         raise click.UsageError("--data and --no-quorum exclude --revision, --quorum and --verify")
     if piped and not verify and sys.stdout.isatty():
         raise click.UsageError("a backup is binary: redirect the standard output")
+    if not (data or verify or quorum):
+        requested, connection = connection["endpoints"], with_local_default(connection, strict=True)
+        if connection["endpoints"] != requested:
+            click.echo(f"Backing up the local store: no cluster runs at {requested}", err=True)
     write = partial(_write, data, connection, revision, True if keep and quorum is None else quorum)
     try:
         with exit_on_error(as_json=as_json):
@@ -115,9 +119,6 @@ def _write(
         return back_up_directory(destination, data)
     from replica.backup.online import take_backup
 
-    requested, connection = connection["endpoints"], with_local_default(connection)
-    if connection["endpoints"] != requested:
-        click.echo(f"Backing up the local store: no cluster runs at {requested}", err=True)
     require_local_store(connection["endpoints"])
     with open_store(**connection) as store:
         return take_backup(destination, store, revision=revision, quorum=quorum)

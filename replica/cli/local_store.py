@@ -10,13 +10,18 @@ from click.core import ParameterSource
 
 from replica.addresses import split_address
 from replica.cli.connection import DEFAULT_ENDPOINTS
+from replica.cluster_directory import default_directory, is_in_service
 from replica.output import printable
 
 PROBE_TIMEOUT_S: Final = 0.5
 
 
-def with_local_default(connection: dict[str, Any], *, create: bool = False) -> dict[str, Any]:
-    """Use the local store if no replica listens at the default endpoints, and it exists or may be created."""
+def with_local_default(connection: dict[str, Any], *, create: bool = False, strict: bool = False) -> dict[str, Any]:
+    """Use the local store if no replica listens at the default endpoints, and it exists or may be created.
+
+    Commands that back up, restore or delete are ``strict``: beside a cluster that was not brought down, silence at the
+    default endpoints is an outage, and acting on another store would report a success that is none.
+    """
     context = click.get_current_context(silent=True)
     if context is None or context.get_parameter_source("endpoints") is not ParameterSource.DEFAULT:
         return connection
@@ -25,11 +30,14 @@ def with_local_default(connection: dict[str, Any], *, create: bool = False) -> d
     exists = local_store().is_dir()
     if not exists and not create:
         return connection
-    if not _is_listening(connection["endpoints"]):
+    if _is_listening(connection["endpoints"]):
+        note = f"Using the cluster at {connection['endpoints']}" if exists else ""
+    elif strict and is_in_service(default_directory()):
+        note = f"Waiting for {connection['endpoints']}: the cluster in {default_directory()} was not brought down"
+    else:
         return connection | {"endpoints": LOCAL_URL}
-    if exists:
-        note = f"Using the cluster at {connection['endpoints']}; for the local store, use --endpoints {LOCAL_URL}"
-        click.echo(printable(note), err=True)
+    if note:
+        click.echo(printable(f"{note}; for the local store, use --endpoints {LOCAL_URL}"), err=True)
     return connection
 
 

@@ -38,11 +38,11 @@ def store_options(command: FC) -> FC:
 
 
 @contextmanager
-def open_metadata(*, prefix: str, as_json: bool, **connection: Any) -> Iterator[Metadata]:
-    """Open the metadata store, turning errors into exit statuses."""
+def open_metadata(*, prefix: str, as_json: bool, strict: bool = False, **connection: Any) -> Iterator[Metadata]:
+    """Open the metadata store, turning errors into exit statuses. For ``strict``, see `with_local_default`."""
     with (
         exit_on_error(as_json=as_json, special=extra_exit_statuses()),
-        open_store(**with_local_default(connection)) as store,
+        open_store(**with_local_default(connection, strict=strict)) as store,
     ):
         from replica.metadata import Metadata
 

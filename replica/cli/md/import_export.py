@@ -67,7 +67,7 @@ def export_command(
         async for record in export(metadata, selected, filter, at=at, traces=traces, on_problem=warn):
             yield record
 
-    with exit_on_error(as_json=as_json), open_store(**with_local_default(connection)) as store:
+    with exit_on_error(as_json=as_json), open_store(**with_local_default(connection, strict=True)) as store:
         try:
             if file.endswith(PARQUET):
                 from replica.metadata.transfer.parquet import write_parquet
@@ -153,7 +153,7 @@ def import_command(
         traces = await open_traces(metadata.backend, artifacts) if artifacts else None
         return await import_records(metadata, records, progress=progress, traces=traces)
 
-    with exit_on_error(as_json=as_json), open_store(**with_local_default(connection)) as store:
+    with exit_on_error(as_json=as_json), open_store(**with_local_default(connection, strict=True)) as store:
         try:
             report = store.call(run)
         except (ValueError, OSError, MissingExtra) as error:

@@ -78,7 +78,7 @@ def relocate(*, old: str, new: str, dry_run: bool, force: bool, as_json: bool, *
     Move or copy the files first. An artifact whose files are not at NEW keeps its address. `synod md check --files`
     prints the locations in which files are missing.
     """
-    with _file_access(), open_metadata(as_json=as_json, **connection) as metadata:
+    with _file_access(), open_metadata(as_json=as_json, strict=True, **connection) as metadata:
         report = metadata.relocate(old, new, dry_run=dry_run, force=force)
     line = f"{report.relocated} objects {'would be ' if dry_run else ''}relocated"
     if not report.relocated and not report.problems:
@@ -106,7 +106,7 @@ def backup(
 
     with (
         _file_access(artifacts),
-        open_metadata(as_json=as_json, **connection) as metadata,
+        open_metadata(as_json=as_json, strict=True, **connection) as metadata,
         progress_bar("backing up") as progress,
     ):
         report = metadata.backup(destination, include=include, verify=verify, progress=progress)
@@ -150,7 +150,10 @@ def restore(
             _finish(names, names, [], as_json=as_json)
             return
         snapshot = repository.choose(snapshot)  # before a store is created
-        with open_store(**with_local_default(connection, create=True)) as store, progress_bar("restoring") as progress:
+        with (
+            open_store(**with_local_default(connection, create=True, strict=True)) as store,
+            progress_bar("restoring") as progress,
+        ):
             report = Metadata(store, prefix=prefix).restore(source, snapshot=snapshot, progress=progress)
     if not as_json:
         print_import_report(report.imported, as_json=False)
@@ -172,7 +175,7 @@ def upgrade(*, dry_run: bool, as_json: bool, **connection: Any) -> None:
         if not as_json and (batches == 1 or batches % 100 == 0):
             click.echo(f"converting {step}: batch {batches}", err=True)
 
-    with open_metadata(as_json=as_json, **connection) as metadata:
+    with open_metadata(as_json=as_json, strict=True, **connection) as metadata:
         report = metadata.upgrade(dry_run=dry_run, progress=progress)
     if report.before == report.layout and not report.steps:
         line = f"the store has layout {report.layout}, the newest"

@@ -89,7 +89,7 @@ def delete(
         "refuse": options.pop("refuse"),
         "remove_files": not options.pop("keep_files"),
     }
-    with open_metadata(as_json=as_json, **options) as metadata:
+    with open_metadata(as_json=as_json, strict=True, **options) as metadata:
         if source is None:
             target = metadata.lookup(ref or "")
             report = metadata.delete(target, dry_run=dry_run, **scope)
@@ -117,7 +117,7 @@ def purge(*, ref: str, keep_files: bool, as_json: bool, **connection: Any) -> No
     from replica.metadata.space.deleter import default_policy, purge_artifact
 
     prefix, policy = connection["prefix"], None if keep_files else default_policy(None)
-    with open_metadata(as_json=as_json, **connection) as metadata:
+    with open_metadata(as_json=as_json, strict=True, **connection) as metadata:
         target = metadata.lookup(ref)
         _, report = metadata.store.call(lambda store: purge_artifact(Backend(store, prefix=prefix), target, policy))
     _print_report(report, as_json=as_json)
@@ -131,7 +131,7 @@ def purge(*, ref: str, keep_files: bool, as_json: bool, **connection: Any) -> No
 @store_options
 def prune(*, run: str, keep: int, pattern: str | None, dry_run: bool, as_json: bool, **connection: Any) -> None:
     """Delete all but the last N checkpoints of a run: of each file name, or of those that match --pattern."""
-    with open_metadata(as_json=as_json, **connection) as metadata:
+    with open_metadata(as_json=as_json, strict=True, **connection) as metadata:
         report = metadata.prune(metadata.lookup(run), keep, pattern=pattern, dry_run=dry_run)
     _print_report(report, as_json=as_json)
 
@@ -161,7 +161,10 @@ def gc(*, progress: bool | None, as_json: bool, **options: Any) -> None:
     """
     names = ("dry_run", "grace_s", "keep_checkpoints", "pattern", "unregistered", "legacy", "adopt", "artifacts")
     arguments = {name: options.pop(name) for name in (*names, "keep_traces_s")}
-    with open_metadata(as_json=as_json, **options) as metadata, progress_reporter(progress, quiet=as_json) as reporter:
+    with (
+        open_metadata(as_json=as_json, strict=True, **options) as metadata,
+        progress_reporter(progress, quiet=as_json) as reporter,
+    ):
         report = metadata.gc(progress=reporter, **arguments)
     _print_report(report, as_json=as_json)
     if report.errors:
