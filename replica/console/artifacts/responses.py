@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import mimetypes
 import re
 import unicodedata
@@ -92,7 +93,9 @@ class _FileRange(ClosingResponse):
 
     def __init__(self, file: IO[bytes], start: int, end: int, status: int, headers: dict[str, str]) -> None:
         self._close_file = weakref.finalize(self, file.close)
-        super().__init__(_read_chunks(file, start, end), status, headers)
+        chunks = _read_chunks(file, start, end)
+        first = next(chunks, b"")  # once the status is sent, a failing storage can only break the connection
+        super().__init__(itertools.chain([first], chunks), status, headers)
 
     async def close(self) -> None:
         self._close_file()

@@ -15,14 +15,15 @@ import tempfile
 import threading
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import IO, TYPE_CHECKING, Any, Final, NamedTuple
+from typing import IO, TYPE_CHECKING, Final, NamedTuple, cast
 from urllib.parse import unquote
 
 from replica.atomic_files import AtomicFile, flush_path
+from replica.datasets.content import remote
 from replica.datasets.content.errors import ContentError, NoData, UnsafeName
 from replica.datasets.content.file_store import create_file
 from replica.datasets.content.listing import RESERVED_PREFIX
-from replica.datasets.content.sources import Source, absolute_uri, is_web, local_path
+from replica.datasets.content.sources import REQUEST_BYTES, Source, absolute_uri, is_web, local_path
 
 if TYPE_CHECKING:
     from replica.console.artifacts.s3 import S3Transfers, StreamedUpload
@@ -33,8 +34,8 @@ PATH_BYTES_MAX: Final = 1024
 NAME_BYTES_MAX: Final = 255
 """The longest name that common file systems accept."""
 
-BLOCK_BYTES: Final = 8 << 20
-"""What one request to an object store reads. By default, s3fs reads 50 MiB."""
+BLOCK_BYTES: Final = REQUEST_BYTES
+"""What one request to an object store reads."""
 
 PROXY_SCHEME: Final = "mlflow-artifacts:"
 
@@ -265,30 +266,18 @@ class _RemoteFiles:
         self._source = Source(uri)
         self._source.filesystem()  # report a missing driver at startup
 
-    def _resolve(self, path: str) -> tuple[Any, str]:
-        # Joined after the URL is parsed: fsspec gives "::" in a URL a meaning.
-        system, root = self._source.filesystem()
-        system.invalidate_cache()  # other consoles write too
-        return system, f"{root.rstrip('/')}/{path}".rstrip("/")
-
     def stat(self, path: str) -> Entry | None:
-        system, target = self._resolve(path)
         try:
-            return _remote_entry(self._source.retry(lambda: system.info(target)))
+            return _remote_entry(remote.stat(self._source.child(path)))
         except NoData:
             return None
 
     def entries(self, path: str) -> Iterator[Entry]:
-        system, target = self._resolve(path)
-        with suppress(NoData):
-            for info in self._source.retry(lambda: system.ls(target, detail=True)):
-                if info["name"].strip("/") != target.strip("/"):
-                    yield _remote_entry(info)
+        return map(_remote_entry, remote.list_directory(self._source.child(path)))
 
     def open(self, path: str) -> tuple[IO[bytes], int]:
-        system, target = self._resolve(path)
-        file = self._source.retry(lambda: system.open(target, "rb", block_size=BLOCK_BYTES))
-        return file, file.seek(0, os.SEEK_END)
+        file = remote.RemoteReader(self._source.child(path))
+        return cast("IO[bytes]", file), file.size
 
     def stage(self, _path: str) -> AtomicFile:
         # Never committed: only its temporary file is uploaded.
@@ -296,28 +285,12 @@ class _RemoteFiles:
 
     def publish(self, staged: AtomicFile, path: str) -> None:
         staged.file.flush()
-        temporary = staged.temporary
-        system, target = self._resolve(path)
-        try:
-            self._source.retry(lambda: system.put_file(temporary, target))
-        except NoData:  # SFTP and the like need the directory first
-            if not system.exists(self._resolve("")[1]):  # makedirs would create a mistyped bucket
-                raise FileNotFoundError(f"{self._source.uri} does not exist") from None
-            system.makedirs(target.rpartition("/")[0], exist_ok=True)
-            self._source.retry(lambda: system.put_file(temporary, target))
+        remote.put_file(self._source.child(path), os.fspath(staged.temporary))
 
     def delete(self, path: str) -> None:
-        system, target = self._resolve(path)
-        # Not `rm`, which expands wildcards in a name.
-        contents = self._source.retry(lambda: system.find(target, withdirs=True, detail=True))
-        for name in sorted(contents, reverse=True):
-            if contents[name]["type"] != "directory":
-                system.rm_file(name)
-            elif system.exists(name):  # in an object store, a directory disappears with its last file
-                with suppress(OSError, ValueError):
-                    system.rmdir(name)
+        remote.remove_tree(self._source.child(path))
 
 
-def _remote_entry(info: dict[str, Any]) -> Entry:
+def _remote_entry(info: remote.Info) -> Entry:
     name = info["name"].rstrip("/").rpartition("/")[2]
     return Entry(name, None if info["type"] == "directory" else int(info.get("size") or 0))

@@ -48,6 +48,8 @@ def resolve(uri: str, options: Mapping[str, Any], *, literal: bool) -> tuple[Any
     scheme = uri.partition(":")[0]
     if scheme in _OBJECT_STORES:
         options = {**options, "use_listings_cache": False}
+    if scheme in {"gcs", "gs"}:
+        options = {"cache_type": "readahead", **options}  # by default, each open file prefetches up to 256 MiB
     if scheme in {"s3", "s3a"} and fsspec.get_filesystem_class(scheme).__module__ == "s3fs.core":
         from replica.datasets.content.s3 import StreamingS3FileSystem
 
@@ -55,5 +57,9 @@ def resolve(uri: str, options: Mapping[str, Any], *, literal: bool) -> tuple[Any
         return StreamingS3FileSystem(**flat), uri.partition("://")[2].rstrip("/")
     escaped = _SYNTAX.sub(lambda match: f"%{ord(match[0]):04x}", parts["path"])
     system, path = fsspec.core.url_to_fs(parts["origin"] + escaped, **options)
+    if type(system).__module__ == "adlfs.spec":
+        from replica.datasets.content.azure import LiteralAzureFileSystem
+
+        system = LiteralAzureFileSystem.like(system)
     system.invalidate_cache()
     return system, _ESCAPE.sub(lambda match: chr(int(match[1], 16)), str(path))

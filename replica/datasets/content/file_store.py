@@ -13,6 +13,7 @@ from replica.datasets.content.digests import ProgressMeter, digest_file, for_eac
 from replica.datasets.content.errors import Changed, ContentError, NoData, WriteFailed
 from replica.datasets.content.listing import RESERVED_PREFIX
 from replica.datasets.content.manifest import File, Manifest
+from replica.datasets.content.remote import put_file, remove_file
 from replica.datasets.content.sources import Source, is_web
 from replica.scratch_files import scratch_file
 
@@ -81,7 +82,6 @@ def store_file(
 def _put(origin: Source, target: Source, file: File, meter: ProgressMeter) -> None:
     from fsspec.callbacks import Callback
 
-    system, path = target.filesystem()
     reported = 0
 
     def report(_size: int | None, value: int, **_: object) -> None:
@@ -90,20 +90,10 @@ def _put(origin: Source, target: Source, file: File, meter: ProgressMeter) -> No
             meter.add(sent - reported)
             reported = sent
 
-    def put() -> None:
-        system.put_file(origin.path, path, callback=Callback(hooks={"progress": report}))
-
-    try:
-        target.retry(put)
-    except NoData:  # SFTP and the like need the directory first
-        top = path[: path.find("/", 1)]
-        if not system.exists(top):  # makedirs would create a mistyped bucket
-            raise WriteFailed(f"cannot write {target.uri}: {top} does not exist. Create it first") from None
-        target.retry(lambda: system.makedirs(path.rpartition("/")[0], exist_ok=True))
-        target.retry(put)
+    put_file(target, str(origin.path), callback=Callback(hooks={"progress": report}))
     report(None, file.size)
     if not matches(origin, file):
-        system.rm_file(path)
+        remove_file(target)
         raise _modified_error(origin)
 
 

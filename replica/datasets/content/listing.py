@@ -10,6 +10,7 @@ from typing import Final
 
 from replica.atomic_files import TEMPORARY_PREFIX
 from replica.datasets.content.errors import AccessDenied, ContentError, NoData, TooManyParts, UnsafeName
+from replica.datasets.content.remote import find_files
 from replica.datasets.content.sources import Source
 
 FILES_MAX: Final = 1_000_000
@@ -107,12 +108,9 @@ def _list_local(root: str, ignored: str) -> Listing:
 
 
 def _list_remote(directory: Source, ignored: str) -> Listing:
-    system, path = directory.filesystem()
-    listing, prefix = Listing(), path.rstrip("/") + "/"
-    for found, info in directory.retry(lambda: system.find(path, detail=True)).items():
-        name = found.removeprefix(prefix)
-        # Object stores mark a directory with an empty object whose name ends with a slash.
-        if name and not name.endswith("/") and f"/{ignored}" not in f"/{name}":
+    listing = Listing()
+    for name, info in find_files(directory).items():
+        if name and f"/{ignored}" not in f"/{name}":
             listing.names.append(check_name(name))
             listing.size += info.get("size") or 0
             listing.largest = max(listing.largest, info.get("size") or 0)

@@ -33,6 +33,7 @@ from replica.datasets.content.file_store import store_file, store_files, store_m
 from replica.datasets.content.listing import check_name, list_files
 from replica.datasets.content.manifest import MANIFEST, File, Manifest, combined_digest
 from replica.datasets.content.options import ReadOptions, read_options
+from replica.datasets.content.remote import stat
 from replica.datasets.content.sources import (
     LOCATION_VARIABLE,
     Source,
@@ -159,9 +160,7 @@ class Publisher:
             if names_directory(path):
                 raise NoData(f"a web server cannot list {path}: publish a local copy, with this URL as its uri")
             return False
-        source = Source(path, self._storage)
-        system, location = source.filesystem()
-        return bool(source.retry(lambda: system.info(location))["type"] == "directory")
+        return bool(stat(Source(path, self._storage))["type"] == "directory")
 
     def _describe(self, origin: Source, name: str | None) -> Manifest:
         """Build the manifest of the file ``name``, or of a directory if ``name`` is None."""

@@ -35,7 +35,10 @@ SOCKET_TIMEOUT_S: Final = 60
 LOCATION_VARIABLE: Final = "SYNOD_DATA_FOLDER"
 """The environment variable for the default location of frames: a directory or a URI."""
 
-_NETWORK_LIBRARIES: Final = frozenset({"aiobotocore", "aiohttp", "botocore", "fsspec"})
+_RETRYING_LIBRARIES: Final = frozenset({"azure", "gcsfs"})
+"""These raise after up to a minute of their own retries. With ours on top, a console's client would time out first."""
+
+_NETWORK_LIBRARIES: Final = frozenset({"aiobotocore", "aiohttp", "botocore", "fsspec"}) | _RETRYING_LIBRARIES
 _S3_REFUSALS: Final = frozenset({"400", "EntityTooLarge", "InvalidArgument", "InvalidURI", "KeyTooLongError"})
 _SCHEME: Final = re.compile(r"file:|[\w+.-]+(?:::[\w+.-]+)*://")
 _URL_SAFE: Final = "%/:=&?~#+!$,;'@()*[]"
@@ -116,8 +119,8 @@ class Source:
             raise error
         if self._web and isinstance(error, FileNotFoundError) and error.__cause__ is not None:
             error = error.__cause__  # fsspec reports every failed HEAD or GET as a missing file
-        status = getattr(error, "status", None)
-        status = status if isinstance(status, int) else None
+        library = type(error).__module__.partition(".")[0]
+        status = _http_status(error, library)
         reason = f"HTTP {status}" if status else str(error) or type(error).__name__
         if status in {404, 410} or isinstance(error, FileNotFoundError | IsADirectoryError | NotADirectoryError):
             raise NoData(f"there is no file at {self.uri}") from None
@@ -130,10 +133,11 @@ class Source:
             raise Changed(f"{self.uri} was truncated: restore it, or publish it as a new version") from None
         if code in _S3_REFUSALS:
             raise ContentError(f"the server refuses the request for {self.uri} ({code}: {reason})") from None
-        library = type(error).__module__.partition(".")[0]
         network = status or isinstance(error, OSError | EOFError) or library in _NETWORK_LIBRARIES
         if self.path is not None or not network:
             raise error
+        if library in _RETRYING_LIBRARIES and status != 429:
+            raise Unavailable(f"{self.uri} is unavailable ({reason}): try later") from error
         if attempt >= ATTEMPTS:
             raise Unavailable(f"{self.uri} is unavailable ({reason}) after {attempt} attempts: try later") from error
         retry_after = str((getattr(error, "headers", None) or {}).get("Retry-After", ""))
@@ -190,6 +194,16 @@ class Source:
         system, path = self.filesystem()
         # A block size of 0 asks fsspec for a plain stream from a web server.
         return system.open(path, "rb", block_size=0 if self._web else REQUEST_BYTES)
+
+
+def _http_status(error: BaseException, library: str) -> int | None:
+    """Return the status of the response that a driver has translated to ``error``, if any."""
+    status = getattr(error, {"azure": "status_code", "gcsfs": "code"}.get(library, "status"), None)
+    if isinstance(status, int):
+        return status
+    if type(error).__name__ in {"ClientAuthenticationError", "CredentialUnavailableError", "RefreshError"}:
+        return 401  # Azure's or Google's library could not obtain a token
+    return {"Bad Request": 400, "Forbidden": 403}.get(str(error).partition(": ")[0])  # gcsfs keeps only the text
 
 
 def _s3_error_code(error: BaseException) -> str:

@@ -32,6 +32,7 @@ from replica.datasets.content.file_store import (
 from replica.datasets.content.fileset import FileSet
 from replica.datasets.content.listing import check_name, list_files
 from replica.datasets.content.manifest import MANIFEST, MANIFEST_BYTES_MAX, UNLABELLED_LAYOUT, Manifest, combined_digest
+from replica.datasets.content.remote import stat
 from replica.datasets.content.sources import Source, absolute_uri, file_name, is_web
 
 __all__ = ["Upload", "upload", "describe", "download"]
@@ -115,8 +116,7 @@ def describe(uri: str, *, storage_options: Mapping[str, Any] | None = None) -> U
         if directory and not os.path.isdir(source.path):
             raise NoData(f"there is no file or directory {source.path}")
     else:
-        system, path = source.filesystem()
-        directory = not source.retry(lambda: system.isfile(path))
+        directory = stat(source)["type"] == "directory"
     names = list_files(source, hidden=True).names if directory else [file_name(source.uri)]
     files = tuple(
         digest_file(source.child(each) if directory else source, each, content_defined=False) for each in names

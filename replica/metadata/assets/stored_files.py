@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 from urllib.parse import quote
 
+from replica.datasets.content import remote
 from replica.datasets.content.cache import Cache
 from replica.datasets.content.digests import TRANSFERS
 from replica.datasets.content.drivers import is_chained
@@ -113,8 +114,7 @@ def _if_sha256(digest: str) -> str:
 def stat(source: Source) -> dict[str, Any]:
     """Return the type, size and times of a file or directory, as fsspec names them. Blocks, and raises `NoData`."""
     if (local := source.path) is None:
-        system, path = source.filesystem()
-        return dict(source.retry(lambda: system.info(path)))
+        return remote.stat(source)
     status = source.retry(lambda: os.stat(local))
     kind = "file" if os.path.isfile(local) else "directory"
     return {"type": kind, "size": status.st_size, "mtime": (status.st_mtime_ns, status.st_ctime_ns)}

@@ -26,6 +26,7 @@ from replica.datasets.content.errors import Changed, ContentError, NoData
 from replica.datasets.content.file_store import store_file, write_errors
 from replica.datasets.content.listing import list_files
 from replica.datasets.content.manifest import File
+from replica.datasets.content.remote import remove_file
 from replica.datasets.content.sources import Source, is_web
 from replica.metadata.arguments import as_text, path_to_text
 from replica.metadata.assets.stored_files import SHA256, StorageOptions, hash_file
@@ -206,8 +207,7 @@ def copy_file(origin: Source, target: Source, size: int, digest: str) -> None:
             if hash_file(origin) != digest:
                 raise mismatch
             if has_content(target, size, digest) is False:  # `store_file` would compare only its size
-                system, path = target.filesystem()
-                system.rm_file(path)
+                remove_file(target)
         try:
             store_file(origin, target, File("", size, digest), ProgressMeter(None, 0), owned=True)
         except Changed:

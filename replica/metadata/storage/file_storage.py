@@ -9,8 +9,9 @@ from contextlib import suppress
 from datetime import datetime
 from typing import Any, NamedTuple
 
+from replica.datasets.content import remote
 from replica.datasets.content.digests import for_each
-from replica.datasets.content.errors import ContentError, NoData, Unavailable
+from replica.datasets.content.errors import ContentError, Unavailable
 from replica.datasets.content.manifest import Manifest
 from replica.datasets.content.sources import Source
 from replica.metadata.model import now_ms
@@ -44,15 +45,11 @@ class StoredDirectory:
         """Return all files by relative name. If the location is itself a file, its name is empty."""
         if self._root.path is not None:
             return dict(_walk(self._path))
-        system, top = self._remote()
-        try:
-            listing = self._root.retry(lambda: system.find(top, detail=True))
-        except NoData:
-            return {}
+        listing = remote.find_files(self._root.child(self._directory))
         return {
-            name[len(top) + 1 :]: StoredFile(int(info.get("size") or 0), _modified_ms(info))
+            name: StoredFile(int(info.get("size") or 0), _modified_ms(info))
             for name, info in listing.items()
-            if info["type"] == "file" and f"{name}/".startswith(f"{top}/")
+            if info["type"] == "file"
         }
 
     def manifest_names(self, manifest: str) -> list[str]:
@@ -73,9 +70,8 @@ class StoredDirectory:
                 if self._root.path is not None:
                     os.unlink(f"{self._path}/{name}".removesuffix("/"))
                 else:
-                    system, top = self._remote()  # not `rm`, which expands wildcards in a name
-                    self._root.retry(lambda: system.rm_file(f"{top}/{name}".removesuffix("/")))
-            except (FileNotFoundError, NoData):
+                    remote.remove_file(self._root.child(f"{self._directory}/{name}".removesuffix("/")))
+            except FileNotFoundError:
                 pass
             except Unavailable:
                 raise
@@ -96,10 +92,6 @@ class StoredDirectory:
         for directory in inside + above:
             with suppress(OSError):
                 os.rmdir(directory)
-
-    def _remote(self) -> tuple[Any, str]:
-        system, root = self._root.filesystem()
-        return system, f"{root.rstrip('/')}/{self._directory}"
 
 
 def _walk(top: str) -> Iterator[tuple[str, StoredFile]]:

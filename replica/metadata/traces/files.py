@@ -24,6 +24,7 @@ from replica.datasets.content.digests import for_each
 from replica.datasets.content.errors import ContentError, NoData, UnsafeName
 from replica.datasets.content.file_store import write_chunks
 from replica.datasets.content.listing import RESERVED_PREFIX
+from replica.datasets.content.remote import write_bytes
 from replica.datasets.content.sources import Source
 from replica.metadata.errors import InvalidValue
 from replica.metadata.storage.addresses import root_uri
@@ -167,15 +168,7 @@ class TraceFiles:
     def _write(self, path: str, content: bytes) -> None:
         root = self._sources[0]
         if root.path is None:
-            system, top = root.filesystem()
-            target = f"{top.rstrip('/')}/{path}"
-            try:
-                root.retry(lambda: system.pipe_file(target, content))
-            except NoData:  # SFTP and the like need the directory first
-                if not system.exists(top):  # makedirs would create a mistyped bucket
-                    raise FileNotFoundError(f"{root.uri} does not exist") from None
-                system.makedirs(target.rpartition("/")[0], exist_ok=True)
-                root.retry(lambda: system.pipe_file(target, content))
+            write_bytes(root.child(path), content)
             return
         *parents, name = path.split("/")
         existed = os.path.isdir(os.path.join(root.path, *parents))
