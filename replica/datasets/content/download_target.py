@@ -11,6 +11,7 @@ import hashlib
 import itertools
 import logging
 import os
+import re
 import shutil
 import socket
 import sys
@@ -37,6 +38,12 @@ RECEIPT_ATTRIBUTE: Final = "user.synod.receipt.1"
 STAGING_PREFIX: Final = f"{RESERVED_PREFIX}download-"
 STAGING_AGE_MAX_S: Final = 24 * 3600
 """A staging directory that was not written for this long is assumed to belong to a killed process."""
+
+_INCIDENTAL: Final = re.compile(
+    r"(^|/)(\.|(readme|licen[cs]e|copying|notice)([-_][\w-]+|([-_.][\w.-]+)?\.(adoc|html|markdown|md|rst|txt))?$)",
+    re.IGNORECASE,
+)
+"""READMEs, licences and dotfiles: unrelated directories share these names."""
 
 _log = logging.getLogger("synod.datasets")
 
@@ -112,7 +119,11 @@ class UserTarget:
         self._receipt = [entry for entry in self._read_receipt() if os.path.lexists(root / entry.name)]
         self._written = self._missing | {entry.name for entry in self._receipt if entry.name in self._files}
         # A directory of another name is superseded too if this one overwrites it, as step-200 does step-100.
-        overwritten = {entry.series for entry in self._receipt if entry.in_directory and entry.name in self._missing}
+        overwritten = {
+            entry.series
+            for entry in self._receipt
+            if entry.in_directory and entry.name in self._missing and not _INCIDENTAL.search(entry.name)
+        }
         series = {self._series} | (overwritten if self._directory else set())
         earlier = {
             entry for entry in self._receipt if entry.series in series and (entry.in_directory or self._directory)

@@ -147,3 +147,21 @@ def test_a_chain_is_read_only_at_the_start_of_a_uri(tmp_path):
 def test_an_edited_file_is_kept_when_a_download_replaces_it(version, tmp_path):
     target = make(version("net@1", {"config": b"1"})(tmp_path / "out"), {"config": b"edited"})
     assert contents(version("net@2", {"config": b"2"})(target)) == {"config": b"2", "config.~1~": b"edited"}
+
+
+@pytest.mark.parametrize(
+    ("shared", "kept"),
+    [
+        *((name, True) for name in ("README.md", "readme", "docs/README.zh-CN.md", "LICENSE", "Licence.txt")),
+        *((name, True) for name in ("LICENSE-MIT", "COPYING", ".gitattributes", ".cache/hub/state")),
+        *((name, False) for name in ("config.json", "license_plates.pt", "readme/model.bin")),
+    ],
+)
+def test_a_shared_readme_licence_or_dotfile_does_not_replace_another_download(version, tmp_path, shared, kept):
+    weights, target = version("weights@1", {"weights.bin": b"w", shared: b"1"}), tmp_path / "out"
+    weights(target)
+    tokenizer = {"vocabulary": b"v", shared: b"2"}
+    assert contents(version("tokenizer@1", tokenizer)(target)) == tokenizer | ({"weights.bin": b"w"} if kept else {})
+    if kept:  # each is still replaced by its own next version, and by nothing else
+        assert contents(weights(target)) == {"vocabulary": b"v", "weights.bin": b"w", shared: b"1"}
+        assert contents(version("weights@2", {"new.bin": b"n"})(target)) == {"vocabulary": b"v", "new.bin": b"n"}
