@@ -117,6 +117,7 @@ class AsyncStore:
         self._waiter_class: type = Future
         """The waiter class that was validated last."""
         self._closed = False
+        self._successor: AsyncStore | None = None
         self._random = random.Random()
         opener(url, options.port_options())  # validate the URL now
         GUARD.register(self.begin_anew)
@@ -581,6 +582,8 @@ class AsyncStore:
         """
         self._closed = True
         self._submit = self._not_bound
+        if self._successor is not None:
+            await self._successor.close()
         if self._loop is not asyncio.get_running_loop():
             self._unbind()
             return
@@ -714,6 +717,21 @@ def connect_async(url: str, **options: Unpack[OptionFields]) -> AsyncStore:
         InvalidArgument: the URL or an option is invalid.
     """
     return AsyncStore(url, make_options(options))
+
+
+def successor_of(store: AsyncStore) -> AsyncStore | None:
+    """Return a client of the cluster that has replaced a store's own, after `WrongCluster`. It closes with ``store``.
+
+    Returns None if connecting again would not help: the store has never reached a cluster, or its options name one.
+    """
+    if store._successor is None and is_replaceable(store) and not store._closed:
+        store._successor = AsyncStore(store.url, store.options, opener=store._opener)
+    return store._successor
+
+
+def is_replaceable(store: AsyncStore) -> bool:
+    """Return True if a store is bound to its cluster only because it found that one first."""
+    return bool(store.cluster) and not store.options.cluster
 
 
 def _rebuild(kind: Callable[..., R], url: str, options: Options, opener: PortFactory) -> R:

@@ -51,7 +51,7 @@ from replica.console.pages import (
 )
 from replica.console.plotly_bundle import plotly_script
 from replica.console.rendering import HERE, PLURALS, redirect, render_page, requested_path
-from replica.console.rights import Caller
+from replica.console.rights import Caller, ClusterReplaced
 from replica.console.settings import Settings
 from replica.console.visitors import Connect, Visitors
 from replica.datasets.content import ContentError
@@ -159,6 +159,14 @@ async def _home(request: Request) -> Response:
 
 def _with_visitor(handler: Handler) -> Handler:
     async def handle(request: Request) -> Response:
+        try:
+            return await handle_once(request)
+        except ClusterReplaced:
+            if request.method not in SAFE_METHODS:
+                raise
+        return await handle_once(request)
+
+    async def handle_once(request: Request) -> Response:
         request.state.visitor = request.app.state.visitors.of(request)
         if handler in _UNCONFIRMED:
             return await handler(request)

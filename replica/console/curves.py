@@ -98,7 +98,7 @@ class CurveCache:
     """An LRU cache of curves."""
 
     def __init__(self) -> None:
-        self._curves: OrderedDict[tuple[bytes, int, str], Curve] = OrderedDict()
+        self._curves: OrderedDict[tuple[str, bytes, int, str], Curve] = OrderedDict()
 
     async def draw(
         self,
@@ -138,7 +138,7 @@ class CurveCache:
                 curve.extend(outline.points or sorted(map(_mean_point, outline.buckets), key=lambda mean: mean.step))
             yield curve
             return
-        key = (metadata.keys.prefix, identity, name)
+        key = (metadata.store.cluster, metadata.keys.prefix, identity, name)
         curve = self._curves.setdefault(key, Curve())
         self._curves.move_to_end(key)
         async with curve.lock:

@@ -8,18 +8,22 @@ beside the request's own, and adds no consensus round.
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import ContextVar
 from typing import Final, TypeVar
 
-from replica.client.errors import PermissionDenied, Unauthenticated, Unsupported
+from replica.client.errors import Closed, PermissionDenied, Unauthenticated, Unavailable, Unsupported, WrongCluster
+from replica.client.store import is_replaceable
 from replica.kv.auth.records import FULL_RIGHTS, Level, Rights
 from replica.kv.auth.rights import token_rights
 from replica.kv.operations import Range, prefix_end
 from replica.metadata import AsyncMetadata
 
 T = TypeVar("T")
+
+_LOG: Final = logging.getLogger(__name__)
 
 _REQUEST_RIGHTS: Final[ContextVar[asyncio.Task[Rights] | None]] = ContextVar("request_rights")
 
@@ -30,11 +34,24 @@ async def request_rights() -> Rights:
     return FULL_RIGHTS if confirmation is None else await asyncio.shield(confirmation)
 
 
-class Caller:
-    """A store connection with one credential. Without one, the replicas allow either everything or nothing."""
+class ClusterReplaced(Unavailable):
+    """A request went to a cluster that is gone, and the console has connected to its successor."""
 
-    def __init__(self, metadata: AsyncMetadata, *, anonymous: bool) -> None:
-        self.metadata = metadata
+    advice = "reload the page or repeat the request: ids from after the backup may now name other objects"
+
+
+class Caller:
+    """A store connection with one credential. Without one, the replicas allow either everything or nothing.
+
+    If a restored cluster replaces the store's own, ``connect`` is called again and the credential is checked again.
+    Caches belong to a connection, or have the cluster's identity in their keys, so none outlives a restore.
+    """
+
+    def __init__(self, connect: Callable[[], AsyncMetadata], *, anonymous: bool) -> None:
+        self._connect = connect
+        metadata = self.metadata = connect()
+        self.generation = 0
+        """Counts the reconnections."""
         self.rights: Rights | None = FULL_RIGHTS if anonymous else None
         """As last confirmed; None after a denial."""
         self._prefix = metadata.keys.prefix.decode()
@@ -49,7 +66,28 @@ class Caller:
             raise
 
     async def serve(self, handle: Callable[[], Awaitable[T]]) -> T:
-        """Run a request's handler. `Unauthenticated` or `PermissionDenied` replaces its result, or its error."""
+        """Run a request's handler. `Unauthenticated` or `PermissionDenied` replaces its result, or its error.
+
+        Raises `ClusterReplaced` if the request may be repeated with the new `metadata`.
+        """
+        metadata = self.metadata
+        try:
+            return await self._serve(handle)
+        except (WrongCluster, Closed) as error:
+            if metadata is self.metadata:
+                if isinstance(error, Closed) or not is_replaceable(metadata.store):
+                    raise
+                await self._reconnect()
+            raise ClusterReplaced("the cluster was restored from a backup or replaced") from None
+
+    async def _reconnect(self) -> None:
+        previous, self.metadata = self.metadata.store, self._connect()
+        self.generation += 1
+        self.rights = FULL_RIGHTS if self._anonymous else None
+        _LOG.warning("another cluster has replaced %s at %s: connecting again", previous.cluster, previous.url)
+        await previous.close()
+
+    async def _serve(self, handle: Callable[[], Awaitable[T]]) -> T:
         confirmation = None if self._anonymous else asyncio.create_task(self._confirm())
         token = _REQUEST_RIGHTS.set(confirmation)
         try:

@@ -64,7 +64,9 @@ class Visitors:
         caller = self._sessions.get(session_id)
         if caller is not None:
             self._sessions.move_to_end(session_id)
-        form_key = hmac.new(self._secret, session_id.encode("utf-8", "surrogateescape"), hashlib.sha256).hexdigest()
+        # A form from before a restore expires: its ids may now name other objects.
+        signed = f"{(caller or self._anonymous).generation} {session_id}".encode("utf-8", "surrogateescape")
+        form_key = hmac.new(self._secret, signed, hashlib.sha256).hexdigest()
         return Visitor(session_id, caller or self._anonymous, form_key, signed_in=caller is not None)
 
     async def admit(self, token: str, request: Request) -> Caller:
@@ -109,6 +111,9 @@ class Visitors:
 
     def open_store(self, token: str) -> Caller:
         """Open a connection with a token or a `password_token`, which its user must close."""
+        return Caller(lambda: self._open_metadata(token), anonymous=not token)
+
+    def _open_metadata(self, token: str) -> AsyncMetadata:
         settings = self._settings
         store = self._connect(
             settings.endpoints,
@@ -121,7 +126,7 @@ class Visitors:
         )
         metadata = AsyncMetadata(store, prefix=settings.prefix)
         metadata.columns = self._index_cache
-        return Caller(metadata, anonymous=not token)
+        return metadata
 
     async def close(self) -> None:
         """Close all store connections."""

@@ -8,7 +8,7 @@ from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, TypeAlias
 from weakref import WeakKeyDictionary
 
 from starlette.requests import Request
@@ -54,52 +54,42 @@ def tokens_of(authorization: str) -> tuple[str, ...]:
     return (token.strip(),)
 
 
-class Client(NamedTuple):
-    """A connection, and MLflow's view of the store through it."""
-
-    caller: Caller
-    store: MlflowStore
-
-
 class ClientPool:
     """An LRU cache of connections. Only credentials that the store has accepted enter it."""
 
     def __init__(self, admit: Admit, root: ArtifactRoot) -> None:
         self._admit = admit
         self._root = root
-        self._clients: OrderedDict[tuple[str, ...], Client] = OrderedDict()
-        self._opening: dict[tuple[str, ...], asyncio.Task[Client]] = {}
-        self._session_stores: WeakKeyDictionary[Caller, MlflowStore] = WeakKeyDictionary()
+        self._clients: OrderedDict[tuple[str, ...], Caller] = OrderedDict()
+        self._opening: dict[tuple[str, ...], asyncio.Task[Caller]] = {}
+        self._stores: WeakKeyDictionary[Caller, MlflowStore] = WeakKeyDictionary()
 
     async def serve(
         self, tokens: tuple[str, ...], request: Request, handle: Callable[[MlflowStore], Awaitable[object]]
     ) -> object:
         """Run a request's handler as the holder of the first valid token. Raises `SynodError`."""
-        caller, store = client = await self._client_for(tokens, request)
+        caller = await self._client_for(tokens, request)
         was_open = caller.rights == FULL_RIGHTS
         try:
-            return await self._serve(client, handle)
+            return await self.serve_session(caller, handle)
         except Unauthenticated:
-            if self._clients.get(tokens) is client:  # another of the tokens may be valid now
+            if self._clients.get(tokens) is caller:  # another of the tokens may be valid now
                 del self._clients[tokens]
-                await store.metadata.store.close()
+                await caller.metadata.store.close()
             if len(tokens) > 1 and was_open:
                 raise Unavailable("the cluster has begun to require authentication") from None  # clients retry this
             raise
 
     async def serve_session(self, caller: Caller, handle: Callable[[MlflowStore], Awaitable[object]]) -> object:
-        """Run a request's handler on the connection of a browser session. Raises `SynodError`."""
-        if caller not in self._session_stores:
-            self._session_stores[caller] = MlflowStore(caller.metadata, self._root.uri)
-        return await self._serve(Client(caller, self._session_stores[caller]), handle)
-
-    async def _serve(self, client: Client, handle: Callable[[MlflowStore], Awaitable[object]]) -> object:
-        caller, store = client
+        """Run a request's handler on a connection, such as that of a browser session. Raises `SynodError`."""
+        store = self._stores.get(caller)
+        if store is None or store.metadata is not caller.metadata:
+            store = self._stores[caller] = MlflowStore(caller.metadata, self._root.uri)
         is_confined = self._root.shared or caller.rights is None or caller.rights.writable != ALL_KEYS
         store.experiments.directory = confined_directory(store.metadata.keys.prefix.decode()) if is_confined else ""
         return await caller.serve(partial(handle, store))
 
-    async def _client_for(self, tokens: tuple[str, ...], request: Request) -> Client:
+    async def _client_for(self, tokens: tuple[str, ...], request: Request) -> Caller:
         if (client := self._clients.get(tokens)) is not None:
             self._clients.move_to_end(tokens)
             return client
@@ -107,15 +97,14 @@ class ClientPool:
             self._opening[tokens] = asyncio.create_task(self._open(tokens, request))
         return await asyncio.shield(self._opening[tokens])
 
-    async def _open(self, tokens: tuple[str, ...], request: Request) -> Client:
+    async def _open(self, tokens: tuple[str, ...], request: Request) -> Caller:
         try:
-            caller = await self._admit_first(tokens, request)
-            client = self._clients[tokens] = Client(caller, MlflowStore(caller.metadata, self._root.uri))
+            caller = self._clients[tokens] = await self._admit_first(tokens, request)
         finally:
             del self._opening[tokens]
         if len(self._clients) > CONNECTIONS_MAX:
-            await self._clients.popitem(last=False)[1].caller.metadata.store.close()
-        return client
+            await self._clients.popitem(last=False)[1].metadata.store.close()
+        return caller
 
     async def _admit_first(self, tokens: tuple[str, ...], request: Request) -> Caller:
         for token in tokens[:-1]:
@@ -129,5 +118,5 @@ class ClientPool:
         for task in opening:
             task.cancel()
         await asyncio.gather(*opening, return_exceptions=True)
-        await asyncio.gather(*(store.metadata.store.close() for _, store in self._clients.values()))
+        await asyncio.gather(*(caller.metadata.store.close() for caller in self._clients.values()))
         self._clients.clear()
