@@ -131,6 +131,10 @@ class StaleRevision(MetadataError, Compacted):
     advice = "start again at a later revision, or without one"
 
 
+class AttemptNotStarted(NotFound):
+    """Rank 0 has not started the attempt yet."""
+
+
 class RunLost(MetadataError, LeaseLost):
     """The run's lease expired, or another process ended or resumed it. Its outputs were not published."""
 

@@ -162,6 +162,7 @@ def start_run(
         contexts=[context],
         inherits_experiments=experiment is None and parent is not None,
         parent=parent.ref if isinstance(parent, SyncRun) else None if parent is None else run_id_of(parent),
+        parent_external_id=_external_id(parent),
         tags=run_tags,
         properties=provenance(),
     )
@@ -181,6 +182,11 @@ def start_run(
     if isinstance(role := run._started._role, Participant):
         role.worker()  # a rank that has not joined yet keeps trying, even if it logs nothing
     return run
+
+
+def _external_id(parent: object) -> str:
+    begin = parent._started._role.header.begin if isinstance(parent, SyncRun) else None
+    return (begin and begin.external_id) or ""
 
 
 def _start_on(store: Store, prefix: str, spec: RunSpec) -> SyncRun:

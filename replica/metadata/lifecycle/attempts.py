@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from replica.metadata.backend import Backend
 from replica.metadata.errors import AlreadyExists, NotFound, RunLost
 from replica.metadata.lifecycle.creation import create_run
-from replica.metadata.lifecycle.records import Header, Launch
+from replica.metadata.lifecycle.records import Begin, Header, Launch
 from replica.metadata.lifecycle.resume import NO_FENCE, next_step, resume_run
 from replica.metadata.lifecycle.states import require_fence
 from replica.metadata.model import DELETED_PROPERTY, PURGED, AnyObject, Artifact, Execution, late_attempt, now_ms
@@ -82,9 +82,23 @@ async def find_run(backend: Backend, ref: int | str) -> tuple[AnyObject | None, 
     return None if item is None else await backend.reader.get(int(item.value), at=revision), revision
 
 
+def describe_run(run: AnyObject, contexts: Sequence[int] = ()) -> Begin:
+    """Return what is needed to create a stored run again."""
+    fields: dict[str, Any] = {name: getattr(run, name) for name in ("type", "name", "external_id", "properties")}
+    return Begin(**fields, contexts=[*contexts], time_ms=run.create_time_ms)
+
+
 def bind_run(backend: Backend, header: Header, run: AnyObject, **changes: Any) -> Header:
     """Return a header that identifies a stored run."""
-    return replace(header, id=run.id, created_ms=run.create_time_ms, store=backend.files.identity.id, **changes)
+    return replace(
+        header,
+        id=run.id,
+        created_ms=run.create_time_ms,
+        store=backend.files.identity.id,
+        origin=backend.files.identity.original,
+        begin=replace(header.begin or describe_run(run), external_id=run.external_id),
+        **changes,
+    )
 
 
 def bind_header(backend: Backend, header: Header, run: AnyObject, stored: StoredAttempt) -> Header:
@@ -171,7 +185,7 @@ class AttemptStarter:
 
     async def _create(self) -> Header:
         assert self._header.begin is not None
-        stored = replace(self._record, fence=NO_FENCE, first_step=self._attempt.step or 0)
+        stored = replace(self._record, fence=NO_FENCE, first_step=self._attempt.first_step or self._attempt.step or 0)
         run = await create_run(
             self._backend, self._header.begin, self._lease, lambda txn, identity: self._put(txn, identity, stored)
         )
@@ -207,7 +221,8 @@ class AttemptStarter:
             )
         self._progress()
         await staging.roll_back(backend.db, identity)
-        first_step = await next_step(backend, identity) if step is None else step
+        if (first_step := self._attempt.first_step) is None:  # an attempt that a restore has lost keeps its own
+            first_step = await next_step(backend, identity) if step is None else step
         started = replace(stored, fence=resumed.turn, first_step=first_step)
 
         async def publish(txn: TransactionBuilder) -> None:
@@ -222,7 +237,7 @@ class AttemptStarter:
 
     async def _record_superseded(self, identity: int, attempts: list[StoredAttempt]) -> StoredAttempt:
         time_ms = min(self._record.time_ms, attempts[-1].time_ms - 1)
-        first_step = self._record.step
+        first_step = self._attempt.first_step or self._record.step
         if first_step is None and time_ms < attempts[0].time_ms and attempts[0].step is not None:
             first_step = 0
         stored = replace(self._record, time_ms=time_ms, fence=SUPERSEDED, first_step=first_step)

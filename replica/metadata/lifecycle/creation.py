@@ -68,7 +68,7 @@ async def create_run(
             await backend.types.expect_kind(context, "context")
             await backend.writer.link(txn, "member", created.id, context)
         if begin.parent is not None:
-            parent = await _parent(backend, txn, begin.parent)
+            parent = await _parent(backend, txn, begin.parent_external_id or begin.parent)
             await backend.types.expect_kind(parent, "execution")
             await backend.writer.link(txn, "part", created.id, parent)
             for inherited in await experiments_of(backend, txn, parent) if begin.inherits_experiments else ():

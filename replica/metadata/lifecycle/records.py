@@ -31,6 +31,8 @@ class Begin(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     time_ms: int = 0
     inherits_experiments: bool = False
     """The run also joins the experiments of its parent."""
+    parent_external_id: str = ""
+    """Finds a parent that is given by id, also if a restore has given that id to another object."""
 
 
 class Launch(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -82,11 +84,17 @@ class Header(msgspec.Struct, frozen=True, kw_only=True):
     turn: int = 0
     """The fencing token: the revision at which the run was resumed, or 0."""
     begin: Begin | None = None
-    """For a run that may have started without the store."""
+    """Creates a run that has started without the store, or that a restored store lacks."""
     format: int = FORMAT
     store: str = ""
     """The id of the store; empty until the run has reached it."""
     attempt: Attempt | None = None
+    origin: str = ""
+    """The id that the store had first, which its restored copies share."""
+    resume: Attempt | None = None
+    """Instead of `attempt`: a resume outside any launch, to be repeated in a restored store that lacks it."""
+    restored: bool = False
+    """The run has outlived a restore, so its earlier records may name objects and files that are lost."""
 
     @property
     def ref(self) -> int | str:

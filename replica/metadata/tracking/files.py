@@ -98,6 +98,20 @@ def _answers(location: str, options: Mapping[str, Any] | None) -> bool:
     return True
 
 
+def is_stored(uri: str, options: Mapping[str, Any] | None) -> bool:
+    """Return True if a file or directory exists. Raises `OSError` if its storage does not answer."""
+    from replica.datasets.content.sources import Source
+
+    try:
+        system, path = Source(uri, options).filesystem()
+        system.info(path)
+    except FileNotFoundError:
+        return False
+    except Exception as error:  # each driver has its own errors
+        raise OSError(f"{uri} cannot be read: {error}") from error
+    return True
+
+
 def fetch_files(artifact: Artifact, target: str | os.PathLike[str] | None, options: Mapping[str, Any] | None) -> Path:
     """Download an artifact's file or directory, verified by its digest. Raises `ContentError`.
 

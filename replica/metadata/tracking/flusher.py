@@ -7,9 +7,10 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from typing import Any, Final, TypeVar
 
-from replica.client.errors import Closed, Indefinite, Overloaded, StorageFull, SynodError, Unavailable
+from replica.client.errors import Closed, Indefinite, Overloaded, StorageFull, SynodError, Unavailable, WrongCluster
+from replica.client.store import successor_of
 from replica.metadata.backend import Backend
-from replica.metadata.errors import NotFound, RunLost
+from replica.metadata.errors import AttemptNotStarted, NotFound, RunLost
 from replica.metadata.model import Artifact, Execution
 from replica.metadata.tracking.file_queue import FileWork
 from replica.metadata.tracking.files import UploadFailed
@@ -41,7 +42,7 @@ class Flusher:
         self._recorder, self._config, self._heartbeat = recorder, recorder.config, heartbeat
         self._lock = asyncio.Lock()
         self.uploader = Uploader(
-            backend, recorder.header, heartbeat=heartbeat, storage_options=self._config.storage_options
+            backend, recorder.header, heartbeat=heartbeat, storage_options=self._config.storage_options, live=recorder
         )
         self.execution: Execution | None = None
         """The run as of the last `flush`."""
@@ -50,8 +51,32 @@ class Flusher:
 
     async def upload(self) -> Cursor:
         """Commit everything that has been logged. Raises the store's errors."""
+        return await self._across_restore(self._upload)
+
+    async def _across_restore(self, work: Callable[[], Awaitable[R]]) -> R:
+        """Run ``work``, and repeat it on a new connection if a restored cluster has replaced the run's own."""
+        backend = self.uploader.backend
+        try:
+            return await work()
+        except WrongCluster:
+            async with self._lock:
+                if backend is self.uploader.backend and not self._reconnect():
+                    raise
+        return await work()
+
+    def _reconnect(self) -> bool:
+        """Move the uploader to a new client, without the serial numbers and caches of the old one."""
+        uploader, header = self.uploader, self.uploader.header
+        if (store := successor_of(uploader.backend.db.store)) is None:
+            return False
+        uploader.move_to(Backend(store, prefix=header.prefix, actor=header.actor))
+        return True
+
+    async def _upload(self) -> Cursor:
         uploader, heartbeat = self.uploader, self._heartbeat
         async with self._lock:
+            if heartbeat is not None and heartbeat.rejected is uploader.backend:
+                self._reconnect()
             if heartbeat is not None and uploader.header.attempt is not None and not uploader.header.id:
                 await recover_attempts(
                     uploader.backend, uploader.header, self._config.storage_options, uploader.note_answer
@@ -66,8 +91,11 @@ class Flusher:
 
     async def flush(self) -> list[Artifact | None]:
         """Like `upload`, and then read the run. Returns its outputs, once it has published them."""
+        return await self._across_restore(self._flush)
+
+    async def _flush(self) -> list[Artifact | None]:
         before = self.uploader.progress_at
-        cursor = await self.upload()
+        cursor = await self._upload()
         # After a commit, the nearest replica is as recent as this call.
         execution, outputs = await self.uploader.result(cursor, nearby=self.uploader.progress_at != before)
         self.execution = execution or self.execution
@@ -81,7 +109,8 @@ class Flusher:
             except (*OUTAGE, NotFound) as error:
                 # A parent that started in an outage may reach the store a moment after its child does.
                 begin = self.uploader.header.begin
-                if isinstance(error, NotFound) and not (begin and isinstance(begin.parent, str)):
+                awaits_run = isinstance(error, AttemptNotStarted) and self.uploader.header.id
+                if isinstance(error, NotFound) and not (awaits_run or (begin and isinstance(begin.parent, str))):
                     raise
                 self.warn_unreachable(error)
             else:
@@ -100,7 +129,7 @@ class Flusher:
         if not self.unreachable:
             try:
                 async with asyncio.timeout(ANSWER_TIMEOUT_S):
-                    await check()
+                    await self._across_restore(check)
             except OUTAGE as error:
                 self.warn_unreachable(error)
 
@@ -132,8 +161,12 @@ class Flusher:
     async def run_file_work(self, work: FileWork) -> None:
         """Upload the earlier records, and then the files that wait in the queue."""
         timeout_s = max(self._config.exit_timeout_s, ANSWER_TIMEOUT_S)
-        await self.uploader.while_answered(self.upload(), timeout_s)
-        await self.uploader.run_file_work(work, timeout_s)
+
+        async def upload() -> None:
+            await self.uploader.while_answered(self.upload(), timeout_s)
+            await self.uploader.run_file_work(work, timeout_s)
+
+        await self._across_restore(upload)
 
     async def upload_workers(self) -> None:
         """Upload the logs of the local workers, and remove those that are complete."""

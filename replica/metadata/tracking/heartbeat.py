@@ -11,7 +11,7 @@ import asyncio
 from contextlib import suppress
 from typing import Final
 
-from replica.client.errors import Closed, LeaseUnknown, SynodError
+from replica.client.errors import Closed, LeaseUnknown, SynodError, WrongCluster
 from replica.metadata.backend import Backend
 from replica.metadata.errors import RunLost
 from replica.metadata.lifecycle.records import Header
@@ -34,6 +34,10 @@ class Heartbeat:
         self._reclaim = reclaim
         self._deadline = 0.0
         self._ever_attached = False
+        self._header: Header | None = None
+        self._moved = asyncio.Event()
+        self.rejected: Backend | None = None
+        """The last backend whose cluster was found to be replaced."""
         self.lease = 0
         self.attached = False
         """The run's liveness key was written under the lease."""
@@ -67,31 +71,45 @@ class Heartbeat:
         """Record that a transaction has put the run under the lease."""
         self.attached = self._ever_attached = True
 
+    def move_to(self, backend: Backend, header: Header) -> None:
+        """Continue in a restored store, where the run has to be reclaimed. Does nothing the second time."""
+        if backend is not self._backend:
+            self.outage = self.outage or self.held
+            self._backend, self._header = backend, header if header.id else None
+            self.lease, self.attached = 0, False
+            self._moved.set()
+
     async def keep(self, header: Header) -> None:
         """Renew the lease until cancelled, or until the store object is closed. Raises `RunLost`."""
         interval_s = self._ttl_s / RENEWALS
         while True:
             if self.attached:
-                await asyncio.sleep(max(0.0, self._deadline - self._ttl_s + interval_s - now()))
-            sent = now()
+                self._moved.clear()
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(self._deadline - self._ttl_s + interval_s - now()):
+                        await self._moved.wait()
+            sent, backend = now(), self._backend
             try:
-                await self._renew(header, interval_s)
+                await self._renew(self._header or header, interval_s)
             except RunLost:
                 self.attached = False
                 raise
             except Closed:
                 return
-            except SynodError:
+            except SynodError as error:
+                if isinstance(error, WrongCluster):
+                    self.rejected = backend
                 # A renewal that far overran its timeout was interrupted by a pause, and says nothing about the store.
                 if sent < self._deadline and now() - sent < interval_s + max(interval_s, 1.0):
                     self.outage = True
                 await asyncio.sleep(min(RETRY_S, interval_s))
 
     async def _renew(self, header: Header, timeout_s: float) -> None:
+        backend = self._backend
         if self.attached:
             sent = now()
             try:
-                await self._backend.db.store.renew_lease(self.lease, timeout_s=timeout_s)
+                await backend.db.store.renew_lease(self.lease, timeout_s=timeout_s)
             except LeaseUnknown:
                 self.attached = False
             else:
@@ -99,7 +117,7 @@ class Heartbeat:
         if not self.attached:
             if not self.may_reclaim:
                 raise lease_ended(header.id)
-            await reclaim_run(self._backend, header, await self.grant())
+            await reclaim_run(backend, header, await self.grant())
             self.attach()
         if self.held:
             self.outage = False

@@ -12,7 +12,7 @@ from typing import Final
 
 from replica.client.errors import Indefinite, Overloaded, StorageFull, Unavailable
 from replica.metadata.backend import Backend
-from replica.metadata.errors import InvalidValue, NotFound, resumed_elsewhere
+from replica.metadata.errors import AttemptNotStarted, InvalidValue, resumed_elsewhere
 from replica.metadata.lifecycle.attempts import (
     KEY_TAG,
     StoredAttempt,
@@ -40,10 +40,6 @@ RESUME_TIMEOUT_S: Final = 30.0
 
 POLL_FIRST_S: Final = 0.05
 POLL_MAX_S: Final = 1.0
-
-
-class AttemptNotStarted(NotFound):
-    """Rank 0 has not started the attempt yet."""
 
 
 async def is_worker(backend: Backend, attempt: Attempt) -> bool:

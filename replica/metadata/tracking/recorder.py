@@ -21,7 +21,7 @@ from replica.metadata.lifecycle.records import Header
 from replica.metadata.metrics.names import flatten_metric
 from replica.metadata.metrics.points import validate_metric_name, validate_metric_value, validate_step
 from replica.metadata.metrics.series import STEP_MAX
-from replica.metadata.model import LOGGED_PROPERTY, Ref
+from replica.metadata.model import LOGGED_PROPERTY, Artifact, Ref, now_ms
 from replica.metadata.objects.params import PARAMS_MAX, batches, flatten
 from replica.metadata.objects.tags import TAGS_MAX, validate_tags
 from replica.metadata.properties import validate_custom
@@ -87,8 +87,9 @@ class Recorder:
         """The external ids of the files that are being uploaded right now."""
         self.ended = False
         """The run's result is in the log, or the log is closed: later records would not be uploaded."""
+        self.logged_params: dict[str, Any] = {}
+        """Kept for a restored store that lacks them, since the log's first segments may be gone by then."""
         self._metric_names: set[str] = set()
-        self._param_names: set[str] = set()
         self._warned: set[str] = set()
         self._closed = False
 
@@ -148,16 +149,17 @@ class Recorder:
 
     def params(self, params: Mapping[str, Any]) -> None:
         """Append parameters that `validate_params` returned. Raises `InvalidValue`."""
-        if (count := len(self._param_names | params.keys())) > PARAMS_MAX:
+        if (count := len(self.logged_params.keys() | params.keys())) > PARAMS_MAX:
             raise InvalidValue(f"a run has at most {PARAMS_MAX} parameters, not {count}; log a file instead")
-        self._param_names.update(params)
+        self.logged_params.update(params)
         for batch in batches(params):
             self.log.append(Params(batch))
 
     def log_input(self, ref: Ref | str, *, role: str = "") -> None:
         """Record that the run used an artifact, given as itself, by id, or as `AsyncMetadata.resolve` takes it."""
         used = as_text("a name", ref) if isinstance(ref, str) else id_of(ref)
-        self.log.append(Input(used, as_text("a role", role)))
+        time_ms = ref.create_time_ms if isinstance(ref, Artifact) else now_ms()
+        self.log.append(Input(used, as_text("a role", role), time_ms))
 
     def set_tags(self, tags: Mapping[str, str | None]) -> None:
         """Set tags of the run; None removes one."""
@@ -171,6 +173,11 @@ class Recorder:
         items = list(tags.items())
         for at in range(0, len(items), TAGS_PER_RECORD):
             self.log.append(Tags(dict(items[at : at + TAGS_PER_RECORD])))
+
+    def note_registered(self, record: LoggedFile) -> None:
+        """Keep the record of a file from the queue, whose own log is removed, in its place among the others."""
+        if not self.ended:
+            self.log.append(msgspec.structs.replace(record, registered=True))
 
     def note_dropped(self) -> None:
         """Tag the run with the number of points that this process had to drop."""

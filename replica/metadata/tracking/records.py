@@ -41,6 +41,8 @@ class Input(msgspec.Struct, frozen=True, array_like=True, tag=3):
 
     ref: int | str
     role: str
+    time_ms: int = 0
+    """The artifact was created at this time or earlier. A restored store may have a newer one under ``ref``."""
 
 
 class LoggedFile(msgspec.Struct, frozen=True, array_like=True, tag=4):
@@ -60,6 +62,8 @@ class LoggedFile(msgspec.Struct, frozen=True, array_like=True, tag=4):
     keep: int = 0
     """If not 0, all but this many of the run's checkpoints that match `pattern` are deleted afterwards."""
     pattern: str = ""
+    registered: bool = False
+    """A note that the file was registered from a files log. Only a restored store needs it."""
 
 
 Record: TypeAlias = Points | Params | Tags | Input | LoggedFile | End

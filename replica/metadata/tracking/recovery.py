@@ -12,7 +12,7 @@ import msgspec
 
 from replica.client.errors import Indefinite, SynodError, Unavailable
 from replica.metadata.backend import Backend
-from replica.metadata.errors import WrongLayout
+from replica.metadata.errors import AttemptNotStarted, WrongLayout
 from replica.metadata.lifecycle.records import Attempt, End, Header
 from replica.metadata.lifecycle.states import end_run
 from replica.metadata.model import FAILED, LEASE_ENDED, Execution
@@ -20,7 +20,6 @@ from replica.metadata.tracking.files import UploadFailed
 from replica.metadata.tracking.independent import is_alone, replay_attempt, resumes_by_id
 from replica.metadata.tracking.launch import same_launch
 from replica.metadata.tracking.log_liveness import recorded_writer
-from replica.metadata.tracking.ranks import AttemptNotStarted
 from replica.metadata.tracking.records import Cursor
 from replica.metadata.tracking.settings import spool_root
 from replica.metadata.tracking.spool import HEADER_FILE, Log, logs_in

@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from replica.metadata.arguments import as_dict, as_text, path_to_text, storable_text
+from replica.metadata.backend import Backend
 from replica.metadata.errors import InvalidValue
 from replica.metadata.lifecycle.outputs import Output, OutputList, check_unclaimed
 from replica.metadata.lifecycle.records import ERROR_CHARACTERS_MAX, Begin, End
@@ -28,11 +29,15 @@ class DeclaredResult:
 
     def __init__(self, flusher: Flusher, begin: Begin, require_live: Callable[[], object]) -> None:
         self._require_live = require_live
-        self._backend, self._if_reachable = flusher.uploader.backend, flusher.if_reachable
+        self._uploader, self._if_reachable = flusher.uploader, flusher.if_reachable
         self._type, self._contexts = begin.type, len(begin.contexts)
         self._properties: dict[str, Any] = {}
         self._custom: dict[str, Any] = {}
         self.outputs = OutputList()
+
+    @property
+    def _backend(self) -> Backend:
+        return self._uploader.backend
 
     def output(
         self,

@@ -17,9 +17,9 @@ from msgspec.structs import replace
 from replica.client.errors import SynodError
 from replica.metadata.backend import Backend
 from replica.metadata.errors import InvalidValue
-from replica.metadata.lifecycle.attempts import AttemptStarter, bind_run, record_resume
+from replica.metadata.lifecycle.attempts import AttemptStarter, bind_run, describe_run, record_resume
 from replica.metadata.lifecycle.creation import create_run, prepare_run
-from replica.metadata.lifecycle.records import ATTEMPT_FORMAT, Attempt, Begin, Header
+from replica.metadata.lifecycle.records import ATTEMPT_FORMAT, Attempt, Begin, Header, Launch
 from replica.metadata.lifecycle.resume import NO_FENCE, next_step, resume_run
 from replica.metadata.lifecycle.states import read_owned_run
 from replica.metadata.model import Execution, now_ms
@@ -159,8 +159,8 @@ class RunStarter:
         self._execution = await read_owned_run(backend, header)
         edges = backend.keys.edges_of(header.id, EdgeCode.CONTEXTS)
         contexts = await backend.db.read_ids(edges, backend.db.newest_revision)
-        self._begin = Begin(type=self._execution.type, contexts=[*contexts])
-        return header
+        self._begin = describe_run(self._execution, contexts)
+        return replace(header, begin=self._begin)
 
     async def _create_or_resume(self, header: Header) -> Header:
         backend, spec, fence = self._backend, self._spec, NO_FENCE
@@ -175,10 +175,12 @@ class RunStarter:
             )
             if spec.step is None:
                 self._first_step = await next_step(backend, run.id)
-            self._begin = Begin(type=run.type, contexts=[*contexts])
+            self._begin = describe_run(run, contexts)
+            resume = Attempt(run=run.id, launch=Launch(name=header.key), time_ms=now_ms(), step=spec.step)
+            header = replace(header, resume=replace(resume, reopen=spec.reopen))
             await staging.roll_back(backend.db, run.id)
         self._execution = run
-        return bind_run(backend, header, run, turn=fence)
+        return bind_run(backend, replace(header, begin=self._begin), run, turn=fence)
 
 
 def _is_importing_parent_script() -> bool:

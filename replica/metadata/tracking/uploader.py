@@ -23,11 +23,12 @@ from replica.metadata.lifecycle.attempts import AttemptStarter, bind_run
 from replica.metadata.lifecycle.creation import built_in_types, create_run, prepare_run
 from replica.metadata.lifecycle.outputs import Publication
 from replica.metadata.lifecycle.records import ERROR_CHARACTERS_MAX, End, Header
+from replica.metadata.lifecycle.rollback import Rebinder, needs_rebinding
 from replica.metadata.lifecycle.states import require_owned_run, run_keys, write_result
 from replica.metadata.metrics.appender import WriterCursor
 from replica.metadata.model import COMPLETE, FAILED, FILE_TYPE, MODEL_TYPE, Artifact, Execution
 from replica.metadata.objects import staging
-from replica.metadata.objects.params import write_params
+from replica.metadata.objects.params import put_params, write_params
 from replica.metadata.space.checkpoints import superseded
 from replica.metadata.space.deleter import default_policy, delete_selection
 from replica.metadata.space.planner import Scope
@@ -39,7 +40,9 @@ from replica.metadata.tracking.backfill import Backfill, plan_backfill
 from replica.metadata.tracking.file_uploader import FileRegistrar, FileUploader, waiting_files
 from replica.metadata.tracking.files import UnusableSource, UploadFailed, store_files
 from replica.metadata.tracking.heartbeat import Heartbeat
+from replica.metadata.tracking.losses import predates_restore, report_gap, require_files, require_input
 from replica.metadata.tracking.ranks import join_attempt
+from replica.metadata.tracking.recorder import Recorder
 from replica.metadata.tracking.records import (
     Cursor,
     Input,
@@ -63,6 +66,9 @@ PERMANENT_ERRORS: Final = (InvalidArgument, AlreadyExists, NotFound, UnitTooLarg
 FILE_ERRORS_SHOWN: Final = 5
 TRANSFER_TICK_S: Final = 0.05
 
+PARENT_TIMEOUT_S: Final = 10.0
+"""How long a run that a restore has lost waits for its parent to come back."""
+
 _cursors = msgspec.msgpack.Decoder(Cursor)
 
 
@@ -81,6 +87,7 @@ class Uploader:
         report: called with a description of each record that the store rejects and that is skipped.
         replay: the spool was left behind. If a later attempt has resumed the run, it is uploaded as a `Backfill`.
         on_transfer: called repeatedly while a file is uploaded, which the caller should not take for a stall.
+        live: the recorder of this process, if it still logs to the run.
     """
 
     def __init__(
@@ -93,6 +100,7 @@ class Uploader:
         report: Callable[[str], object] = logger.warning,
         replay: bool = False,
         on_transfer: Callable[[], None] = lambda: None,
+        live: Recorder | None = None,
     ) -> None:
         self.backend = backend
         self.header = header
@@ -109,11 +117,18 @@ class Uploader:
         self._report = report
         self._replay = replay
         self._on_transfer = on_transfer
+        self._live = live
         self.backfill: Backfill | None = None
         self._prune_problem = ""
         self._for_files: Uploader | None = None
         self._positions: dict[int, Position] = {}
         self._verified = heartbeat is not None and header.id != 0
+
+    def move_to(self, backend: Backend) -> None:
+        """Continue in another cluster, and forget what was known of the previous one."""
+        self.backend, self._for_files, self._positions, self._verified = backend, None, {}, False
+        if self._heartbeat is not None and not self.header.id:
+            self._heartbeat.move_to(backend, self.header)
 
     async def register(self) -> None:
         """Find the run in the store, or create it if it started without one. Raises `RunLost`."""
@@ -122,11 +137,24 @@ class Uploader:
         backend = self.backend
         await backend.db.open_nearby()
         self._answered_at = now()
+        if await needs_rebinding(backend, self.header):
+            await self._rebind()
         if self.header.id or not await self._create():
             if self._replay and (backfill := await plan_backfill(backend, self.header, self._report)) is not None:
                 self.backfill, self.header = backfill, msgspec.structs.replace(self.header, turn=backfill.fence)
             await require_owned_run(backend, TransactionBuilder(backend.db, reading=True), self.header)
+        if self._heartbeat is not None:
+            self._heartbeat.move_to(backend, self.header)
         self._verified, self.progress_at = True, now()
+
+    async def _rebind(self) -> None:
+        """Continue the run in a store that was restored from a backup."""
+        backend, live = self.backend, self._live
+        header = await Rebinder(backend, self.header, self._report, PARENT_TIMEOUT_S if live else 0.0).rebind()
+        if live is not None and 0 not in live.log.reader.segments():
+            await require_owned_run(backend, TransactionBuilder(backend.db, reading=True), header)
+            await put_params(backend.db, "log parameters", header.id, live.logged_params.copy())
+        self.header, self._answered_at = header, now()
 
     async def _create(self) -> bool:
         """Create, resume or join the run, and learn its id. Returns False unless this call has taken ownership."""
@@ -195,8 +223,11 @@ class Uploader:
             if batch is None:
                 log.trim(cursor)
                 return cursor
-            if isinstance(batch.records[0], Points):
+            if isinstance(first := batch.records[0], Points):
                 await self._upload_points(log, batch)
+            elif isinstance(first, LoggedFile) and first.registered and not predates_restore(first, self.header):
+                passed = msgspec.structs.replace(_cursor_after(batch), outputs=cursor.outputs)
+                self._positions[log.writer] = self._positions[log.writer]._replace(cursor=passed)  # without a write
             else:
                 await self._upload_record(log, batch)
             self.progress_at = now()
@@ -204,7 +235,9 @@ class Uploader:
     async def run_file_work(self, work: Callable[[FileRegistrar], Coroutine[Any, Any, None]], timeout_s: float) -> None:
         """Upload files through an uploader of their own, whose progress does not hide a stall of this one."""
         if self._for_files is None:
-            self._for_files = Uploader(self.backend, self.header, storage_options=self._storage_options)
+            self._for_files = Uploader(
+                self.backend, self.header, storage_options=self._storage_options, live=self._live
+            )
         await self._for_files.while_answered(work(self._for_files), timeout_s)
 
     async def is_committed(self, log: Log, batch: Batch) -> bool:
@@ -224,6 +257,8 @@ class Uploader:
                 applied = await self._commit(log, span, "skip record", _nothing)
             else:
                 applied = await self._upload_record(log, span._replace(records=[record]))
+                if applied and self._live is not None:
+                    self._live.note_registered(record)
             self.progress_at = now()
 
     def forget(self, log: Log) -> None:
@@ -231,8 +266,11 @@ class Uploader:
         self._positions.pop(log.writer, None)
 
     async def _reload(self, log: Log) -> None:
-        item = await self.backend.db.get_key(self.backend.keys.cursor(self.header.id, log.writer))
-        self._positions[log.writer], self._answered_at = _position(item), now()
+        first_segment = min(log.segments(), default=0)  # listed first: another uploader may commit and trim
+        position = _position(await self.backend.db.get_key(self.backend.keys.cursor(self.header.id, log.writer)))
+        if self.header.restored and position.cursor.segment < first_segment:
+            await report_gap(self.backend, self.header, self._report)
+        self._positions[log.writer], self._answered_at = position, now()
 
     async def _upload_points(self, log: Log, batch: Batch) -> None:
         backend, run = self.backend, self.header.id
@@ -358,6 +396,8 @@ class Uploader:
         """Return the audit action of a record, and the function that adds it to a transaction."""
         backend, run = self.backend, self.header.id
         if isinstance(record, LoggedFile):
+            if predates_restore(record, self.header):
+                await require_files(record, self._storage_options)
             stored = await self.store_copy(log, record)
             await backend.types.define_built_in(MODEL_TYPE if record.model else FILE_TYPE)
             backend.writer.add_root(stored.location)
@@ -374,6 +414,8 @@ class Uploader:
                     await backend.tags.write_tags(txn, run, values)
                 case Input(ref, role):
                     used = ref if isinstance(ref, int) else (await backend.resolver.resolve(ref, at=txn.revision)).id
+                    if self.header.restored:
+                        await require_input(backend, record, used)
                     await backend.types.expect_kind(used, "artifact")
                     await backend.writer.link(txn, "input", used, run, role)
             txn.touched[run] = None

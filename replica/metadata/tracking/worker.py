@@ -207,7 +207,8 @@ class Participant:
     @property
     def handle(self) -> RunHandle:
         """What a worker needs to log to the run."""
-        if not self._handle.header.id and (worker := _WORKERS.get((self.pid, self._handle.header.key))):
+        worker = _WORKERS.get((self.pid, self._handle.header.key))
+        if worker is not None and (not self._handle.header.id or worker.recorder.header.restored):
             self._handle = self._handle._replace(header=worker.recorder.header)
         return self._handle
 

@@ -1,0 +1,44 @@
+"""What a spool cannot bring back to a restored store: trimmed segments, and files or inputs that are gone."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+from replica.metadata.backend import Backend
+from replica.metadata.errors import NotFound
+from replica.metadata.lifecycle.records import Header
+from replica.metadata.lifecycle.rollback import existed_at
+from replica.metadata.tracking.files import is_stored
+from replica.metadata.tracking.records import Input, LoggedFile
+
+GAP_TAG: Final = "synod.restore_gap"
+"""Marks a run that may lack records which it logged between a backup and its restore."""
+
+
+def predates_restore(record: LoggedFile, header: Header) -> bool:
+    """Return True if a record's files were uploaded for the store as it was before a restore."""
+    return header.restored and not record.copy and f"/{header.store}/" not in record.uri
+
+
+async def require_files(record: LoggedFile, options: Mapping[str, Any] | None) -> None:
+    """Raise `NotFound` if the files of a record are gone, so that no version is registered without them."""
+    if not await asyncio.to_thread(is_stored, record.uri, options):
+        deleted = ", or were deleted by keep=" if record.keep else ""
+        raise NotFound(f"they were lost in the restore{deleted}")
+
+
+async def require_input(backend: Backend, record: Input, identity: int) -> None:
+    """Raise `NotFound` if an input's id or name now belongs to an object that is newer than the record."""
+    if record.time_ms and not await existed_at(backend, identity, record.time_ms):
+        raise NotFound(f"the input {record.ref} was lost in the restore")
+
+
+async def report_gap(backend: Backend, header: Header, report: Callable[[str], object]) -> None:
+    """Report that a log begins after the cursor that the restored store has for it."""
+    await backend.tags.tag(header.id, {GAP_TAG: "true"})
+    report(
+        f"run {header.id}: some of what it logged between the backup and the restore is no longer in the spool, and "
+        f"may be lost. The run has the tag {GAP_TAG}"
+    )

@@ -1,0 +1,201 @@
+"""Trainings and spools that outlive a restore of their store."""
+
+import pickle
+import shutil
+
+import pytest
+
+import synod
+from replica.client.errors import WrongCluster
+from replica.metadata import AsyncMetadata
+from replica.metadata.check import check
+from replica.metadata.lifecycle.rollback import PREVIOUS_ID_TAG
+from replica.metadata.tracking import spool
+from replica.metadata.tracking.losses import GAP_TAG
+from replica.metadata.tracking.recovery import spooled_runs, upload_run
+from tests.support.restores import restorable_store
+from tests.support.trainings import wait_until
+
+
+@pytest.fixture
+def store(tmp_path, monkeypatch):
+    with restorable_store(tmp_path) as store:
+        monkeypatch.setenv("SYNOD_ENDPOINTS", store.url)
+        monkeypatch.setenv("SYNOD_ARTIFACTS", str(tmp_path / "artifacts"))
+        synod.start_run("earlier").finish()
+        yield store
+
+
+def losses(md, run):
+    return [(point.step, point.value) for point in md.metric(run, "loss")]
+
+
+def weights(tmp_path, text):
+    (tmp_path / "weights").write_text(text)
+    return tmp_path / "weights"
+
+
+def flush(run):
+    """Flush until a worker has reached the restored store too."""
+
+    def succeeds():
+        try:
+            run.flush()
+        except synod.SynodError:
+            return False
+        return True
+
+    wait_until(succeeds, "a flush")
+
+
+def sync(md):
+    runs = spooled_runs()
+    for run in runs:
+        md.store.call(lambda inner, run=run: upload_run(AsyncMetadata(inner).backend, run))
+    return runs
+
+
+def test_a_training_continues_whether_or_not_the_backup_has_its_run(store, tmp_path, caplog):
+    old = store.metadata()
+    old.revision()
+    known = synod.start_run("known")
+    known.log_metrics({"loss": 3.0})
+    known.flush()
+    backup = store.back_up()
+    known.log_metrics({"loss": 2.0})
+    known.flush()
+    lost = synod.start_run("lost", experiment="new", params={"lr": 0.1})
+    child = synod.start_run("child", parent=lost)
+    lost.log_metrics({"loss": 0.9})
+    lost.log_model(weights(tmp_path, "first"), "net")
+    lost.log_model(weights(tmp_path, "second"), "net", background=True)
+    lost.flush()
+    lost.log_model(weights(tmp_path, "third"), "net", aliases="production")
+    ids = known.id, lost.id
+
+    store.restore(backup)
+    md = store.metadata()
+    for run, loss in ((known, 1.0), (lost, 0.1), (child, 0.5)):
+        run.log_metrics({"loss": loss})
+        run.flush()
+        wait_until(lambda run=run: run.held and md.get(run.id).state == "RUNNING", "the run's new lease")
+        run.finish()
+
+    assert known.id == ids[0]
+    assert losses(md, known.id) == [(0, 3.0), (1, 2.0), (2, 1.0)]
+    assert losses(md, lost.id) == [(0, 0.9), (1, 0.1)]
+    assert {run.name: run.state for run in md.find_all("synod.run")} == dict.fromkeys(
+        ["earlier", "known", "lost", "child"], "COMPLETE"
+    )
+    assert (md.params(lost.id), md.tags(lost.id)[PREVIOUS_ID_TAG]) == ({"lr": 0.1}, str(ids[1]))
+    assert [each.name for each in md.contexts_of(lost.id)] == ["new"]
+    assert md.parent_run(child.id).id == lost.id
+    served = [synod.download(f"net@{ref}").read_text() for ref in (1, 2, 3, "production")]
+    assert served == ["first", "second", "third", "third"]
+    assert f"restored without run {ids[1]}, which continues as run {lost.id}" in caplog.text
+    assert not spooled_runs()
+    assert not md.store.call(check).faults
+    with pytest.raises(WrongCluster):
+        old.revision()
+
+
+def test_a_spool_never_writes_to_the_object_that_now_has_its_id(store, tmp_path):
+    store.metadata().define_type("Data")
+    backup = store.back_up()
+    old = store.metadata()
+    data = old.put_artifact("Data", name="data", uri="s3://lost")
+    with old.execution("synod.run", name="lost", inputs=[data], exit_timeout_s=0.1) as lost:
+        lost.log_input(data, role="again")
+        lost.log_metrics({"loss": 0.9})
+        lost.flush()
+        store.stop()
+        lost.log_metrics({"loss": 0.1})
+    assert lost.pending
+    kept = shutil.copytree(tmp_path / "home" / "spool", tmp_path / "kept")
+
+    store.restore(backup)
+    md = store.metadata()
+    other_data = md.put_artifact("Data", name="other", uri="s3://other")
+    with md.execution("synod.run", name="other") as other:
+        other.log_metrics({"loss": 800.0})
+    assert (other_data.id, other.id) == (data.id, lost.id)
+
+    (synced,) = sync(md)
+    assert (synced.status, synced.state) == ("uploaded", "COMPLETE")
+    assert losses(md, synced.id) == [(0, 0.9), (1, 0.1)]
+    assert losses(md, other.id) == [(0, 800.0)]
+    assert md.edges(other_data.id) == []
+    assert sum(f"input {data.id} was lost" in problem for problem in synced.problems) == 2
+
+    shutil.copytree(kept, tmp_path / "home" / "spool", dirs_exist_ok=True)
+    assert [(each.status, each.id) for each in sync(md)] == [("uploaded", synced.id)]
+    assert losses(md, synced.id) == [(0, 0.9), (1, 0.1)]
+
+
+def test_resumes_that_the_backup_lacks_are_repeated_and_their_ranks_and_workers_follow(store):
+    def fail(run):
+        for loss in (3.0, 2.0, 800.0):
+            run.log_metrics({"loss": loss})
+        run.finish(RuntimeError("preempted"))
+        return run.id
+
+    old = store.metadata()
+    fail(synod.start_run(key="job", attempt=1, rank=0))
+    plain, early = fail(synod.start_run("plain")), fail(synod.start_run("early"))
+    with old.resume(early, step=2) as before_backup:
+        backup = store.back_up()
+        keyed = synod.start_run(key="job", step=2, attempt=2, rank=0)
+        rank = synod.start_run(key="job", step=2, attempt=2, rank=1)
+        late = synod.start_run(resume=fail(synod.start_run("late")))
+        with old.resume(plain, step=2) as resumed:
+            worker = pickle.loads(pickle.dumps(resumed._started))
+            store.restore(backup)
+            rank.log(2, {"accuracy": 0.5})
+            worker.record_points(2, {"accuracy": 0.6})
+            wait_until(lambda: worker.worker().flush() is None, "the worker's upload, before its owner's")
+            for run in (keyed, late, resumed, before_backup):
+                run.log_metrics({"loss": 1.0})
+                run.flush()
+            flush(rank)
+            worker.worker().release()
+    for run in (rank, keyed, late):
+        run.finish()
+
+    md = store.metadata()
+    for run in (keyed, resumed, before_backup):
+        assert (md.get(run.id).state, losses(md, run.id)) == ("COMPLETE", [(0, 3.0), (1, 2.0), (2, 1.0)])
+    assert [[point.value for point in md.metric(run.id, "accuracy")] for run in (keyed, resumed)] == [[0.5], [0.6]]
+    assert (md.get(late.id).name, md.get(late.id).state, losses(md, late.id)) == ("late", "COMPLETE", [(3, 1.0)])
+    assert [each.name for each in md.contexts_of(late.id)] == ["default"]
+
+
+def test_what_the_spool_cannot_bring_back_is_reported(store, tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr(spool, "SEGMENT_BYTES", 1000)
+    backup = store.back_up()
+    with synod.start_run("long", params={"lr": 0.1}) as run:
+        for _ in range(100):
+            run.log_metrics({"loss": 0.9})
+        monkeypatch.setattr(spool, "SEGMENT_BYTES", 1 << 20)
+        run.log_model(weights(tmp_path, "gone"), "net", aliases="production")
+        shutil.rmtree(tmp_path / "artifacts")
+        store.restore(backup)
+        run.log_model(weights(tmp_path, "final"), "net")
+
+    md = store.metadata()
+    assert (md.get(run.id).state, md.params(run.id), md.tags(run.id)[GAP_TAG]) == ("COMPLETE", {"lr": 0.1}, "true")
+    assert 0 < len(losses(md, run.id)) < 100
+    assert synod.download("net@1").read_text() == "final"
+    with pytest.raises(synod.NotFound):
+        md.resolve("net@production")
+    assert "no longer in the spool" in caplog.text
+    assert "they were lost in the restore" in caplog.text
+
+
+def test_a_spool_is_still_refused_by_an_unrelated_store(store):
+    with synod.start_run("stranger", exit_timeout_s=0.1):
+        store.stop()
+    with synod.connect("memory:") as other:
+        md = synod.Metadata(other)
+        (synced,) = sync(md)
+        assert synced.status == "failed"
+        assert "belongs to another store" in synced.problems[0]
