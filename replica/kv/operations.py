@@ -65,6 +65,9 @@ LEASE_KEYS_MAX: Final = 10_000
 LEASE_TTL_MS_MAX: Final = 10 * 365 * 24 * 3600 * 1000
 """The longest time to live of a lease, in milliseconds."""
 
+HOLD_LEASES: Final = range(0x486F6C64 << 32, 0x486F6C65 << 32)
+"""A lease with one of these IDs is a *hold*: it defers automatic compaction. The state machine treats it like any."""
+
 LEASES_LISTED_MAX: Final = 10_000
 """Leases in one result of `ListLeases`."""
 

@@ -9,12 +9,14 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final
 
 import click
+from click.core import ParameterSource
 from click.decorators import FC
 
 from replica.cli.connection import connection_options, open_store
-from replica.cli.exit_status import NOT_FOUND, exit_on_error
+from replica.cli.exit_status import NOT_FOUND, USAGE, exit_on_error, fail
 from replica.cli.local_store import with_local_default
 from replica.cli.status import table
+from replica.output import printable
 
 if TYPE_CHECKING:
     from replica.metadata import Metadata
@@ -47,6 +49,23 @@ def open_metadata(*, prefix: str, as_json: bool, strict: bool = False, **connect
         from replica.metadata import Metadata
 
         yield Metadata(store, prefix=prefix)
+
+
+def check_default_prefix(metadata: Metadata, outcome: str) -> None:
+    """Without ``--prefix``, name the cluster's other metadata stores: in an error if the default one is empty."""
+    from replica.metadata.storage.discovery import find_prefixes
+    from replica.metadata.storage.keys import Keys
+
+    context = click.get_current_context()
+    if context.get_parameter_source("prefix") is not ParameterSource.DEFAULT:
+        return
+    default = context.params["prefix"]
+    if others := [prefix for prefix in metadata.store.call(find_prefixes) if prefix != default]:
+        stores = f"the metadata stores under {', '.join(map(repr, others))}"
+        advice = "Name one with --prefix, or back up everything with `synod backup --all`"
+        if not metadata.store.range(prefix=Keys(default).objects, limit=1, keys_only=True).page():
+            fail(f"the default prefix {default!r} is empty, beside {stores}; nothing was {outcome}. {advice}", USAGE)
+        click.echo(printable(f"Warning: {stores} are not {outcome}. {advice}"), err=True)
 
 
 def extra_exit_statuses() -> dict[type[Exception], int]:

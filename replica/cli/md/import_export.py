@@ -11,7 +11,7 @@ import click
 from replica.cli.connection import open_store
 from replica.cli.exit_status import EXIT_STATUS_HELP, FAILED, exit_on_error, fail
 from replica.cli.local_store import with_local_default
-from replica.cli.md.common import at_option, store_options
+from replica.cli.md.common import at_option, check_default_prefix, store_options
 from replica.extras import MissingExtra, missing_extra
 from replica.output import json_text, printable
 
@@ -53,7 +53,7 @@ def export_command(
     The format is JSON Lines; - writes to standard output. A FILE that ends in .parquet becomes a directory of Parquet
     tables. An experiment is exported with its traces, whose spans are read from the artifact root.
     """
-    from replica.metadata import AsyncMetadata
+    from replica.metadata import AsyncMetadata, Metadata
     from replica.metadata.traces.store import open_traces
     from replica.metadata.transfer import export, write_lines
     from replica.metadata.transfer.files import exported_to
@@ -68,6 +68,7 @@ def export_command(
             yield record
 
     with exit_on_error(as_json=as_json), open_store(**with_local_default(connection, strict=True)) as store:
+        check_default_prefix(Metadata(store, prefix=prefix), "exported")
         try:
             if file.endswith(PARQUET):
                 from replica.metadata.transfer.parquet import write_parquet

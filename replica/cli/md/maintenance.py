@@ -13,7 +13,7 @@ import click
 from replica.cli.connection import open_store
 from replica.cli.exit_status import EXIT_STATUS_HELP, FAILED, exit_on_error, fail
 from replica.cli.local_store import with_local_default
-from replica.cli.md.common import at_option, open_metadata, store_options, to_builtins
+from replica.cli.md.common import at_option, check_default_prefix, open_metadata, store_options, to_builtins
 from replica.cli.md.import_export import print_import_report
 from replica.output import json_text, printable
 
@@ -99,7 +99,8 @@ def backup(
 ) -> None:
     """Back up the metadata with its files to DESTINATION, a directory or a URL such as s3://bucket/backup.
 
-    Each call adds a snapshot, and copies only what DESTINATION lacks. The store stays in use.
+    Each call adds a snapshot, and copies only what DESTINATION lacks. The store stays in use. To back up all metadata
+    stores with the users and histories, see `synod backup --all`.
     """
     from replica.datasets.content.listing import abbreviate
     from replica.metadata.tracking.progress import progress_bar
@@ -109,6 +110,7 @@ def backup(
         open_metadata(as_json=as_json, strict=True, **connection) as metadata,
         progress_bar("backing up") as progress,
     ):
+        check_default_prefix(metadata, "backed up")
         report = metadata.backup(destination, include=include, verify=verify, progress=progress)
     lines = [
         f"snapshot {report.snapshot}: {report.records} records at revision {report.revision}, {report.files} files",

@@ -1,14 +1,15 @@
-"""Writing a snapshot. The metadata is read first, because its revision may be compacted while the files are copied."""
+"""Writing a snapshot. The metadata is read first, because a full disk or an operator may compact its held revision."""
 
 from __future__ import annotations
 
 import asyncio
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from typing import IO, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from replica.client.errors import PermissionDenied, StorageFull
 from replica.datasets.content.digests import Progress, ProgressMeter
@@ -16,7 +17,6 @@ from replica.datasets.content.errors import ContentError, NoData, WriteFailed
 from replica.metadata.assets.stored_files import (
     StorageOptions,
     StoredFile,
-    find_root,
     hash_file,
     list_stored_files,
     map_in_threads,
@@ -24,15 +24,16 @@ from replica.metadata.assets.stored_files import (
     require_inside,
     stat,
 )
+from replica.metadata.backup.owners import Owner, find_foreign, read_owners
 from replica.metadata.backup.repository import CatalogEntry, Repository, SavedFile, Snapshot
+from replica.metadata.backup.trace_files import TraceFileSaver
+from replica.metadata.batching import map_concurrently
 from replica.metadata.mlflow.files import read_deleted
-from replica.metadata.mlflow.store import MlflowStore
-from replica.metadata.model import ARTIFACT_URI, RUN_TYPE, Artifact, Execution
-from replica.metadata.storage.codec import decode_object
-from replica.metadata.storage.file_paths import hash_path
+from replica.metadata.model import RUN_TYPE, Artifact
+from replica.metadata.storage.file_paths import hash_path, parse_path
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.traces.store import open_traces
-from replica.metadata.transfer.exporter import export, origin_of
+from replica.metadata.transfer.exporter import export_revision, origin_of
 from replica.metadata.transfer.files import write_lines
 
 ENTRY_FILES_MAX: Final = 1000
@@ -56,7 +57,12 @@ class BackupReport(msgspec.Struct, kw_only=True):
     external: list[str] = []
     """The URIs outside the artifact root that artifacts only name. Their files are not in the backup."""
     problems: list[str] = []
-    """Files that are missing, unreadable or damaged, and so not in the backup."""
+    """Files that are missing, unreadable, damaged or another store's, and so not in the backup."""
+
+
+def describe_foreign(count: int, uri: str) -> str:
+    """Return the problem of an artifact that names another store's files."""
+    return f"{count} files at {uri} belong to a store with another key prefix, and are omitted"
 
 
 class SnapshotWriter:
@@ -76,6 +82,7 @@ class SnapshotWriter:
         self._report = BackupReport()
         self._digests: dict[str, str] = {}
         """By `SavedFile.stamp`."""
+        self._saves_foreign = False
 
     async def run(self, progress: Progress | None) -> BackupReport:
         """Write the snapshot."""
@@ -83,15 +90,15 @@ class SnapshotWriter:
         await asyncio.to_thread(self._read_stamps)
         async with AsyncExitStack() as stack:
             try:
-                revision = await stack.enter_async_context(metadata.backend.files.pin())
+                revision = await stack.enter_async_context(metadata.backend.files.pin(hold=True))
             except (PermissionDenied, StorageFull):  # a file that is collected meanwhile is then reported as missing
                 revision = await metadata.revision()
             exported = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
             report.revision, origin = revision, await origin_of(metadata, revision)
             traces = await open_traces(metadata.backend, self._roots[0], self._options)
-            stream = export(metadata, at=revision, traces=traces, on_problem=report.problems.append)
+            stream = export_revision(metadata, revision, traces=traces, on_problem=report.problems.append)
             report.records = await write_lines(stream, exported)
-            owners = await self._read_owners(revision)
+            owners, report.external = await read_owners(metadata, self._roots, revision)
             exported.seek(0)
             records = await self._save_lines(exported)
             entries = await self._save_files(owners, progress)
@@ -111,6 +118,22 @@ class SnapshotWriter:
         report.copied_bytes = sum(repository.written.values())
         return report
 
+    async def save_all_files(
+        self, revision: int, digests: Mapping[str, str], progress: Progress | None
+    ) -> tuple[list[CatalogEntry], BackupReport]:
+        """Save only files, for a backup that has the keys: also those of traces, and foreign ones, which are marked.
+
+        ``digests`` are those of an earlier backup, by `SavedFile.stamp`. The report has the problems and external URIs.
+        """
+        self._digests, self._saves_foreign = dict(digests), True
+        traces = await open_traces(self._metadata.backend, self._roots[0], self._options)
+        saver = TraceFileSaver(traces, self._repository, self._options, digests, verify=self._verify)
+        entries = await saver.save(revision)
+        owners, self._report.external = await read_owners(self._metadata, self._roots, revision)
+        entries += await self._save_files(owners, progress)
+        self._report.problems = sorted(self._report.problems + saver.problems)
+        return entries, self._report
+
     async def _save_lines(self, lines: IO[bytes] | Iterator[bytes]) -> list[str]:
         parts, digests = self._repository.save_lines(lines, verify=self._verify), []
         while digest := await asyncio.to_thread(next, parts, ""):
@@ -127,39 +150,18 @@ class SnapshotWriter:
                 return
             self._verify = True  # the last snapshot is damaged, and this one must not share its blobs unread
 
-    async def _read_owners(self, revision: int) -> list[tuple[Artifact, str]]:
-        """Return the artifacts whose files are to be saved, with their roots. A run's directory counts as one."""
-        db, mlflow = self._metadata.backend.db, MlflowStore(self._metadata, self._roots[0])
-        owners = []
-        async for page in db.scan_prefix(db.keys.objects, revision):
-            objects = [decode_object(item) for item in page]
-            artifacts = [obj for obj in objects if isinstance(obj, Artifact) and obj.uri]
-            runs = [obj for obj in objects if isinstance(obj, Execution)]
-            infos = await asyncio.gather(*(mlflow.runs.describe(run, revision) for run in runs))
-            for run, info in zip(runs, infos, strict=True):
-                uri = mlflow.locations.to_native(info.artifact_uri) or info.artifact_uri
-                custom = {ARTIFACT_URI: uri} if ARTIFACT_URI in run.custom else {}
-                artifacts.append(Artifact(id=run.id, type=RUN_TYPE, name=run.name, uri=uri, custom=custom))
-            for artifact in artifacts:
-                if (root := find_root(artifact, self._roots)) and path_in(root, artifact.uri):
-                    owners.append((artifact, root))
-                else:
-                    self._report.external.append(artifact.uri)
-        return owners
-
-    async def _save_files(self, owners: list[tuple[Artifact, str]], progress: Progress | None) -> list[CatalogEntry]:
-        listings = await map_in_threads(self._list, [artifact for artifact, _ in owners])
-        for (artifact, _), files in zip(owners, listings, strict=True):
-            if files and artifact.type == RUN_TYPE:  # a deleted file stays in its directory until it is collected
-                is_deleted = await read_deleted(self._metadata, artifact.uri, await self._metadata.revision())
-                files[:] = [file for file in files if not is_deleted(file.name)]
-        tasks = [(*owner, file) for owner, files in zip(owners, listings, strict=True) for file in files or ()]
+    async def _save_files(self, owners: list[Owner], progress: Progress | None) -> list[CatalogEntry]:
+        listings, foreign = await self._list_files(owners)
+        tasks = [(*owner, file) for owner, files in listings for file in files]
         meter = ProgressMeter(progress, sum(file.size or 0 for _, _, file in tasks))
 
         def save(task: tuple[Artifact, str, StoredFile]) -> SavedFile | None:
             artifact, root, file = task
             try:
                 saved = self._save(root, file)
+                if self._saves_foreign:
+                    uri = file.source.uri if file.is_manifest else ""
+                    saved = replace(saved, uri=uri, is_foreign=file.source.uri in foreign)
             except WriteFailed:
                 raise
             except (ContentError, OSError) as error:
@@ -169,10 +171,10 @@ class SnapshotWriter:
             return saved
 
         results, entries = iter(await map_in_threads(save, tasks)), []
-        for (artifact, root), files in zip(owners, listings, strict=True):
-            saved = [file for _ in files or () if (file := next(results))]
+        for (artifact, root), files in listings:
+            saved = [file for _ in files if (file := next(results))]
             # An empty directory is listed if the object stores its address, which a restore has to change.
-            if saved or (files == [] and artifact.custom):
+            if saved or (not files and artifact.custom):
                 path = path_in(root, artifact.uri) or ""
                 entries += [
                     CatalogEntry(str(artifact.id), root, path, saved[start : start + ENTRY_FILES_MAX])
@@ -180,12 +182,41 @@ class SnapshotWriter:
                 ]
         return entries
 
+    async def _list_files(self, owners: list[Owner]) -> tuple[list[tuple[Owner, list[StoredFile]]], set[str]]:
+        """Return the files to save, without the owners that have only problems, and the URIs of foreign files."""
+        found = await map_in_threads(self._list, [artifact for artifact, _ in owners])
+        listings = [(owner, files) for owner, files in zip(owners, found, strict=True) if files is not None]
+        await self._drop_deleted([(run, files) for (run, _), files in listings if files and run.type == RUN_TYPE])
+        foreign = await find_foreign(self._metadata, listings, self._roots[1:])
+        if self._saves_foreign or not foreign:
+            return listings, foreign
+        kept = []
+        for owner, files in listings:
+            own = [file for file in files if file.source.uri not in foreign]
+            if omitted := len(files) - len(own):
+                self._report.problems.append(f"{owner.artifact.label}: {describe_foreign(omitted, owner.artifact.uri)}")
+            if own or not omitted:
+                kept.append((owner, own))
+        return kept, foreign
+
     def _list(self, artifact: Artifact) -> list[StoredFile] | None:
         try:
             return list_stored_files(artifact, self._options)
         except (ContentError, OSError) as error:
             self._report.problems.append(f"{artifact.label}: {error}")
             return None
+
+    async def _drop_deleted(self, runs: Sequence[tuple[Artifact, list[StoredFile]]]) -> None:
+        """Remove deleted files from the listings of runs. Such a file stays in its directory until it is collected."""
+        if not runs:
+            return
+        db, revision = self._metadata.backend.db, await self._metadata.revision()
+        releases = await db.read_prefix(db.keys.releases, revision, keys_only=True)
+        groups = {db.keys.file_group(item.key) for item in releases}
+        runs = [(run, files) for run, files in runs if (path := parse_path(run.uri)) and path.group in groups]
+        tests = await map_concurrently(lambda each: read_deleted(self._metadata, each[0].uri, revision), runs)
+        for (_, files), is_deleted in zip(runs, tests, strict=True):
+            files[:] = [file for file in files if not is_deleted(file.name)]
 
     def _save(self, root: str, file: StoredFile) -> SavedFile:
         size, digest, stamp = file.size, file.digest, ""

@@ -62,6 +62,10 @@ class SavedFile(msgspec.Struct, frozen=True, omit_defaults=True):
     is_manifest: bool = False
     stamp: str = ""
     """For a file whose digest the store lacks: changes with its content, so the next backup need not read it."""
+    uri: str = ""
+    """In a complete backup, where a manifest was: possibly in the data directory."""
+    is_foreign: bool = False
+    """In a complete backup: the file belongs to a store with another key prefix."""
 
 
 class CatalogEntry(msgspec.Struct, frozen=True):

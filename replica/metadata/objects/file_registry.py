@@ -25,6 +25,7 @@ from replica.metadata.model import FILE_TYPE, LOGGED_MODEL_TYPE, AnyObject, Arti
 from replica.metadata.storage.codec import encode
 from replica.metadata.storage.database import Database
 from replica.metadata.storage.file_paths import FilePath, Reference, parse_path, parse_reference
+from replica.metadata.storage.holds import new_hold_id
 from replica.metadata.storage.identity import StoreIdentity
 from replica.metadata.storage.keys import LAYOUT_3
 from replica.metadata.storage.transaction import TransactionBuilder
@@ -113,13 +114,15 @@ class FileRegistry:
             txn.put(self._keys.reference(new.group, after.id), new.path.encode())
 
     @asynccontextmanager
-    async def pin(self) -> AsyncIterator[int]:
+    async def pin(self, *, hold: bool = False) -> AsyncIterator[int]:
         """Yield a revision. No file that an artifact needs at that revision or later is removed during the block.
+
+        With ``hold``, the pin also keeps that revision from automatic compaction, as `hold_revisions` does.
 
         Raises:
             LeaseLost: at the end of the block, if the pin may have expired meanwhile.
         """
-        async with self._db.store.lease(PIN_TTL_S) as lease:
+        async with self._db.store.lease(PIN_TTL_S, lease=new_hold_id() if hold else 0) as lease:
 
             async def build(txn: TransactionBuilder) -> None:
                 txn.put(self._keys.pin(lease.id), self._db.actor.encode(), lease=lease.id)

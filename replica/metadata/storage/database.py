@@ -31,6 +31,7 @@ from replica.client.errors import (
 from replica.client.ranges import FEW_KEYS, PAGE_KEYS
 from replica.kv.operations import DeleteRange, Got, Ranged, Transacted, Transaction, prefix_end
 from replica.metadata.arguments import as_int, as_text, storable_text
+from replica.metadata.batching import map_concurrently
 from replica.metadata.errors import InvalidValue, NeedsTotalOrder, UnknownProperty, WrongLayout, logger
 from replica.metadata.model import Artifact, AuditRecord, Context, Execution, now_ms
 from replica.metadata.storage.codec import encode
@@ -241,14 +242,17 @@ class Database:
         """Read the items under each of many prefixes at one revision. Meant for prefixes with few keys."""
         found: list[list[KeyValue]] = []
         for begin in range(0, len(prefixes), FETCHES_MAX):
-            batch = [(each, prefix_end(each)) for each in prefixes[begin : begin + FETCHES_MAX]]
-            ranges = [Range(first, last, FEW_KEYS, revision=revision) for first, last in batch]
-            for page, (_, last) in zip(await self.fetch_pages(ranges), batch, strict=True):
-                items = list(page.items)
-                if page.more and items:
-                    async for more in self.scan(items[-1].key + b"\x00", last, revision):
-                        items += more
-                found.append(items)
+            batch = prefixes[begin : begin + FETCHES_MAX]
+            pages = await self.fetch_pages(
+                [Range(each, prefix_end(each), FEW_KEYS, revision=revision) for each in batch]
+            )
+            groups = [list(page.items) for page in pages]
+            unfinished = [index for index, page in enumerate(pages) if page.more and page.items]
+            spans = [(groups[index][-1].key + b"\x00", prefix_end(batch[index])) for index in unfinished]
+            rests = await map_concurrently(lambda span: self.read_range(*span, revision), spans)
+            for index, rest in zip(unfinished, rests, strict=True):
+                groups[index] += rest
+            found += groups
         return found
 
     async def scan(

@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Any, Final
 
 import msgspec
 
+from replica.metadata.batching import batched
+from replica.metadata.metrics.bulk_reader import BulkPointReader
 from replica.metadata.model import EXPERIMENT, LOGGED_MODEL_TYPE, AnyObject, Artifact, Execution, Kind, Version
-from replica.metadata.storage.keys import NONCE_BIT, trailing_id
+from replica.metadata.objects.params import read_params
+from replica.metadata.storage.holds import hold_revisions
+from replica.metadata.storage.keys import KIND_AT_SOURCE, NONCE_BIT, trailing_id
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.traces.store import TraceStore, open_traces
 from replica.metadata.transfer.records import (
@@ -30,6 +35,8 @@ from replica.metadata.transfer.records import (
 from replica.metadata.transfer.traces import export_traces
 
 POINTS_PER_RECORD: Final = 1000
+
+OBJECTS_AT_ONCE: Final = 128
 
 
 async def origin_of(metadata: AsyncMetadata, revision: int) -> str:
@@ -57,8 +64,29 @@ async def export(
 
     The first arguments and the errors are those of `AsyncMetadata.find`. ``traces`` says where their files are, by
     default in the artifact root that they were written to. ``on_problem`` receives each that cannot be read.
+
+    If the client may write, automatic compaction is deferred until the iterator ends or is closed.
     """
-    count, revision = 0, await metadata.at(at)
+    async with hold_revisions(metadata.store):
+        revision = await metadata.at(at)
+        async for record in export_revision(
+            metadata, revision, type, filter, kind=kind, traces=traces, on_problem=on_problem
+        ):
+            yield record
+
+
+async def export_revision(
+    metadata: AsyncMetadata,
+    revision: int,
+    type: str | None = None,
+    filter: str = "",
+    *,
+    kind: Kind | None = None,
+    traces: TraceStore | None = None,
+    on_problem: Callable[[str], object] = lambda _: None,
+) -> AsyncIterator[Record]:
+    """Like `export`, for a caller that holds the revision itself."""
+    count = 0
     async for record in _records(metadata, _object_records(metadata, type, filter, kind, revision), revision, traces):
         if isinstance(record, LeftOut):
             on_problem(record.what)
@@ -94,39 +122,62 @@ async def _object_records(
         versions[found.id] = version or Version(0, 0, 0)
         types.add((found.kind, found.type))
     # Export versions in order, which an import preserves if it has to renumber them.
-    chosen = dict.fromkeys(sorted(versions, key=versions.__getitem__))
+    chosen = sorted(versions, key=versions.__getitem__)
     for typedef in await metadata.types_at(revision):
         if (typedef.kind, typedef.name) in types or not (type or filter or kind):
             yield msgspec.convert(typedef, TypeRecord, from_attributes=True)
+    for stream in (_objects, _edges, _points):
+        async for record in stream(metadata, chosen, revision):
+            yield record
+    for alias, target in sorted((await metadata.aliases(at=revision)).items()):
+        if target in versions:
+            yield AliasRecord(alias=alias, target=str(target))
+
+
+async def _objects(metadata: AsyncMetadata, ids: Sequence[int], revision: int) -> AsyncIterator[Record]:
+    """Yield the objects, each asset before its first version."""
     assets = {each.id: each for each in await metadata.assets(at=revision)}
     exported = set()
-    for identity in chosen:
-        (found,) = await metadata.objects_at([identity], revision)  # type: ignore[assignment]
-        assert found is not None, "it was found at this revision"
-        asset = assets.get(found.asset) if isinstance(found, Artifact) else None
-        if asset is not None and asset.id not in exported:
-            exported.add(asset.id)
-            yield AssetRecord(kind=asset.kind, name=asset.name)
-        has_params = isinstance(found, Execution) or found.type == LOGGED_MODEL_TYPE
-        params = await metadata.params(identity, at=revision) if has_params else {}
-        yield _object(found, "" if asset is None else asset.name, await metadata.tags(identity, at=revision), params)
-    for identity in chosen:
-        for edge in await metadata.edges(identity, at=revision):
-            if edge.source == identity and edge.target in chosen:
-                yield EdgeRecord(kind=edge.kind, source=str(edge.source), target=str(edge.target), role=edge.role)
-    for identity in chosen:
-        for name in await metadata.metric_names(identity, at=revision):
-            points: list[tuple[int, object, int]] = []
-            async for point in metadata.metric(identity, name, at=revision):
-                points.append((point.step, escape_floats(point.value), point.time_ms))
-                if len(points) == POINTS_PER_RECORD:
-                    yield PointsRecord(object=str(identity), metric=name, points=points)
-                    points = []
-            if points:
-                yield PointsRecord(object=str(identity), metric=name, points=points)
-    for alias, target in sorted((await metadata.aliases(at=revision)).items()):
-        if target in chosen:
-            yield AliasRecord(alias=alias, target=str(target))
+    for batch in batched(ids, OBJECTS_AT_ONCE):
+        objects, tags = await asyncio.gather(metadata.objects_at(batch, revision), metadata.tags_at(batch, revision))
+        owners = [
+            each.id for each in objects if isinstance(each, Execution) or (each and each.type == LOGGED_MODEL_TYPE)
+        ]
+        params = await read_params(metadata.backend.db, owners, revision)
+        for found in objects:
+            assert found is not None, "it was found at this revision"
+            asset = assets.get(found.asset) if isinstance(found, Artifact) else None
+            if asset is not None and asset.id not in exported:
+                exported.add(asset.id)
+                yield AssetRecord(kind=asset.kind, name=asset.name)
+            yield _object(found, "" if asset is None else asset.name, tags[found.id], params.get(found.id, {}))
+
+
+async def _edges(metadata: AsyncMetadata, ids: Sequence[int], revision: int) -> AsyncIterator[Record]:
+    keys, chosen = metadata.keys, set(ids)
+    for batch in batched(ids, OBJECTS_AT_ONCE):
+        stored = await metadata.backend.db.fetch_prefixes([keys.edges_of(identity) for identity in batch], revision)
+        for identity, items in zip(batch, stored, strict=True):
+            for item in items:
+                if (code := keys.edge_code(item.key)) in KIND_AT_SOURCE and (target := trailing_id(item.key)) in chosen:
+                    kind, role = KIND_AT_SOURCE[code], item.value.decode()
+                    yield EdgeRecord(kind=kind, source=str(identity), target=str(target), role=role)
+
+
+async def _points(metadata: AsyncMetadata, ids: Sequence[int], revision: int) -> AsyncIterator[Record]:
+    backend = metadata.backend
+    reader = BulkPointReader(backend.db, backend.summaries.tails, backend.chunks, backend.series)
+    record = PointsRecord(object="", metric="", points=[])
+    async for identity, name, points in reader.read(ids, revision):
+        owner = str(identity)
+        for point in points:
+            if len(record.points) == POINTS_PER_RECORD or record.metric != name or record.object != owner:
+                if record.points:
+                    yield record
+                record = PointsRecord(object=owner, metric=name, points=[])
+            record.points.append((point.step, escape_floats(point.value), point.time_ms))
+    if record.points:
+        yield record
 
 
 def _object(found: AnyObject, asset: str, tags: dict[str, str], params: dict[str, Any]) -> ObjectRecord:

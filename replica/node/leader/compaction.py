@@ -5,16 +5,22 @@ clock determines what is proposed. Every replica samples its revision periodical
 knows the age of revisions. A restarted replica continues from the samples that it saved.
 
 A lost or rejected proposal is not retried; the next check supersedes it.
+
+While a client has a hold (`replica.kv.operations.HOLD_LEASES`), each compaction is deferred by up to `HOLD_MAX_S`.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from typing import Final
 
 from replica.node.config import CompactionPolicy
 
 __all__ = ["Compactor"]
+
+HOLD_MAX_S: Final = 24 * 3600.0
+"""The longest that holds defer a compaction, however they are renewed or replaced."""
 
 
 class Compactor:
@@ -28,6 +34,7 @@ class Compactor:
         revisions: Callable[[], tuple[int, int]],
         is_leader: Callable[[], bool],
         propose: Callable[[int], None],
+        is_held: Callable[[], bool] = lambda: False,
     ) -> None:
         """``revisions`` returns the current and the oldest readable revision. ``propose`` may fail silently."""
         self.policy = policy
@@ -35,6 +42,9 @@ class Compactor:
         self._revisions = revisions
         self._is_leader = is_leader
         self._propose = propose
+        self._is_held = is_held
+        self._deferred: deque[tuple[float, int]] = deque()
+        """(time, target) of the compactions that were due during holds, oldest first."""
         self.samples: deque[tuple[float, int]] = deque()
         """(time, revision), oldest first."""
 
@@ -49,8 +59,21 @@ class Compactor:
             while len(self.samples) > 1 and self.samples[1][0] <= now - self.policy.keep_s:
                 self.samples.popleft()
         target = self._target(now, revision)
+        if target > compacted and self._is_held():
+            target = self._defer(now, target)
+        else:
+            self._deferred.clear()
         if target > compacted and self._is_leader():
             self._propose(target)
+
+    def _defer(self, now: float, target: int) -> int:
+        """Return the newest target that has been deferred for `HOLD_MAX_S`, or 0."""
+        deferred = self._deferred
+        if not deferred or deferred[-1][1] < target:
+            deferred.append((now, target))
+        while len(deferred) > 1 and deferred[1][0] <= now - HOLD_MAX_S:
+            deferred.popleft()
+        return min(target, deferred[0][1]) if deferred[0][0] <= now - HOLD_MAX_S else 0
 
     def _target(self, now: float, revision: int) -> int:
         """Return the oldest revision that either bound keeps, or 0 to keep all."""

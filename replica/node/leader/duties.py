@@ -11,8 +11,9 @@ from typing import Any, Final, Protocol
 from msgspec.structs import replace
 
 from replica.consensus.interface import Reject
-from replica.kv.operations import AnyOperation, Compact, RaiseFeatureLevel, RevokeLease
+from replica.kv.operations import HOLD_LEASES, AnyOperation, Compact, RaiseFeatureLevel, RevokeLease
 from replica.kv.retention import Retention, read_retention
+from replica.node.availability import Availability
 from replica.node.config import CompactionPolicy, NodeConfig
 from replica.node.peers.features import FeatureGate
 from replica.node.state import ReplicatedState
@@ -35,6 +36,7 @@ RAISE_RETRY_S: Final = 0.1
 class Proposer(Protocol):
     """The members of `replica.node.engine.Engine` that the duties use."""
 
+    availability: Availability
     config: NodeConfig
     log: Logger
     features: FeatureGate
@@ -71,6 +73,7 @@ class LeaderDuties:
             revisions=lambda: (engine.state.machine.revision, engine.state.machine.compacted),
             is_leader=lambda: bool(engine.leader_term()),
             propose=self._compact,
+            is_held=self._is_held,
         )
         self._has_leases = asyncio.Event()
         self._configured = engine.config.compaction
@@ -143,6 +146,12 @@ class LeaderDuties:
             if compactor.samples and [compactor.samples[-1]] != saved[-1:]:
                 saved = list(compactor.samples)
                 await asyncio.to_thread(save_samples, directory, saved)
+
+    def _is_held(self) -> bool:
+        """Return True if a client has a hold, and the disk has the space to honour it."""
+        engine = self._engine
+        has_hold = any(map(HOLD_LEASES.__contains__, engine.state.machine.leases.ids()))
+        return has_hold and engine.availability.nearly_full() is None
 
     def _compact(self, revision: int) -> None:
         self._engine.log.debug("compaction", revision=revision)

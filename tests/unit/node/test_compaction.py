@@ -1,7 +1,7 @@
 """Tests of automatic compaction, with a fake clock."""
 
 from replica.node.config import CompactionPolicy
-from replica.node.leader.compaction import Compactor
+from replica.node.leader.compaction import HOLD_MAX_S, Compactor
 
 
 class CompactorFixture:
@@ -12,6 +12,7 @@ class CompactorFixture:
         self.revision = 0
         self.compacted = 0
         self.is_leader = True
+        self.is_held = False
         self.proposed: list[int] = []
         self.compactor = Compactor(
             CompactionPolicy(**policy),  # type: ignore[arg-type]
@@ -19,6 +20,7 @@ class CompactorFixture:
             revisions=lambda: (self.revision, self.compacted),
             is_leader=lambda: self.is_leader,
             propose=self.propose,
+            is_held=lambda: self.is_held,
         )
 
     def propose(self, revision: int) -> None:
@@ -79,3 +81,22 @@ def test_nothing_is_proposed_after_a_client_compacted_further() -> None:
     fixture.compacted = 95
     assert fixture.check(revision=100) == 95
     assert not fixture.proposed
+
+
+def test_a_hold_defers_compaction_until_it_ends() -> None:
+    fixture = CompactorFixture(keep_revisions=10)
+    fixture.is_held = True
+    assert fixture.check(revision=50) == 0
+    assert fixture.check(after_s=3600, revision=90) == 0
+    fixture.is_held = False
+    assert fixture.check() == 80
+
+
+def test_holds_defer_each_compaction_for_a_bounded_time() -> None:
+    fixture = CompactorFixture(keep_revisions=10)
+    fixture.is_held = True
+    fixture.check(revision=50)
+    assert fixture.check(after_s=HOLD_MAX_S - 1, revision=90) == 0
+    assert fixture.check(after_s=1, revision=100) == 40
+    assert fixture.check(after_s=HOLD_MAX_S - 1, revision=200) == 80
+    assert fixture.check(after_s=1) == 90

@@ -1,0 +1,88 @@
+"""The files of traces as entries of a catalog, for a backup that keeps the keys of traces instead of exporting them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Mapping
+from typing import Final
+
+from replica.datasets.content.errors import ContentError, WriteFailed
+from replica.datasets.content.listing import RESERVED_PREFIX
+from replica.datasets.content.sources import Source
+from replica.metadata.assets.stored_files import StorageOptions, hash_file, map_in_threads
+from replica.metadata.backup.repository import CatalogEntry, Repository, SavedFile
+from replica.metadata.storage.file_paths import hash_path
+from replica.metadata.storage.file_storage import StoredFile
+from replica.metadata.traces.records import decode_record
+from replica.metadata.traces.store import TraceStore
+
+TRACES: Final = "traces"
+"""Takes the place of an object's id in the catalog."""
+
+
+class TraceFileSaver:
+    """Saves the span files and uploads of a store's traces. ``digests`` are those known, by `SavedFile.stamp`."""
+
+    def __init__(
+        self,
+        traces: TraceStore,
+        repository: Repository,
+        options: StorageOptions,
+        digests: Mapping[str, str],
+        *,
+        verify: bool,
+    ) -> None:
+        self._db, self._files = traces.backend.db, traces.files
+        self._repository, self._options, self._digests, self._verify = repository, options, digests, verify
+        self.problems: list[str] = []
+
+    async def save(self, revision: int) -> list[CatalogEntry]:
+        """Save the files that the traces at a revision need, and return an entry for each."""
+        spans: defaultdict[str, dict[str, tuple[str, int]]] = defaultdict(dict)
+        uploads: defaultdict[str, set[str]] = defaultdict(set)
+        async for page in self._db.scan_prefix(self._db.keys.traces, revision):
+            for record in map(decode_record, page):
+                try:
+                    uploads[record.store].add(self._files.upload_directory(record))
+                    for batch in record.batches:
+                        spans[batch.store][self._files.batch_path(batch)] = record.info.trace_id, batch.stored_size
+                except ContentError as error:
+                    self.problems.append(f"trace {record.info.trace_id}: {error}")
+        wanted = []
+        for store in sorted({*spans, *uploads}):
+            if not (spans[store] or uploads[store]):
+                continue
+            found = await asyncio.to_thread(self._list, self._files.directory(store))
+            for path, (trace_id, size) in spans[store].items():
+                if path in found and found[path][1].size == size:
+                    wanted.append((path, *found[path]))
+                else:
+                    self.problems.append(f"trace {trace_id}: the span file {path} is missing or has another size")
+            wanted += [(path, *file) for path, file in found.items() if "/".join(path.split("/")[:5]) in uploads[store]]
+        return list(filter(None, await map_in_threads(lambda file: self._save(*file), sorted(wanted))))
+
+    def _list(self, directory: str) -> dict[str, tuple[str, StoredFile]]:
+        """Return the files below a directory by their paths, each with the first root that has it."""
+        found: dict[str, tuple[str, StoredFile]] = {}
+        for root, stored in zip(self._files.roots, self._files.stored(directory), strict=True):
+            try:
+                for name, file in stored.files().items():
+                    if RESERVED_PREFIX not in name:
+                        found.setdefault(f"{directory}/{name}", (root, file))
+            except (ContentError, OSError) as error:
+                self.problems.append(f"the files of traces in {stored.location}: {error}")
+        return found
+
+    def _save(self, path: str, root: str, file: StoredFile) -> CatalogEntry | None:
+        source = Source(root, self._options).child(path)
+        stamp = hash_path(f"{source.uri} {file.size} {file.time_ms}").decode()
+        try:
+            digest = self._digests.get(stamp) or hash_file(source)
+            self._repository.save(source, file.size, digest, verify=self._verify)
+        except WriteFailed:
+            raise
+        except (ContentError, OSError) as error:
+            self.problems.append(f"a file of a trace: {error}")
+            return None
+        return CatalogEntry(TRACES, root, path, [SavedFile("", file.size, digest, stamp=stamp)])
