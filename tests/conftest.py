@@ -22,6 +22,6 @@ def private_home(tmp_path_factory):
     """Point SYNOD_HOME at a temporary directory, so that no test touches the user's spool or local store."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("SYNOD_HOME", str(tmp_path_factory.mktemp("synod-home")))
-        for name in ("SYNOD_SPOOL", "SYNOD_ARTIFACTS", "SYNOD_OFFLINE"):
+        for name in ("SYNOD_SPOOL", "SYNOD_ARTIFACTS", "SYNOD_CONSOLE", "SYNOD_OFFLINE"):
             patch.delenv(name, raising=False)
         yield

@@ -21,11 +21,12 @@ from replica.client import KeyValue, RangeIterator, Store, SynodError
 from replica.client.errors import PermissionDenied, Unauthenticated, Unsupported
 from replica.client.port import open_port, scheme_of
 from replica.client.status import ReplicaStatus
+from replica.client.transport.admin import AdminPort
 from replica.kv.export import Entry
 from replica.node.persistence.export import new_header, paginate
 from replica.storage.snapshots.backup import BackupError, BackupHeader, write_pages
 
-from .streams import AdminPort, BackupStreams, StreamDenied, StreamUnsupported
+from .streams import BackupStreams, StreamDenied, StreamUnsupported
 from .summary import BackupSummary, Destination, write_entries
 
 STATUS_TIMEOUT_S: Final = 10.0

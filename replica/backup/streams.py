@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, Iterator
 from contextlib import suppress
-from typing import Final, Protocol, runtime_checkable
+from typing import Final
 
 import msgspec
 
 from replica.client.port import StreamLost
+from replica.client.transport.admin import AdminPort
 from replica.kv.export import Entry
 from replica.rpc import RpcError, Status
 from replica.storage.snapshots.backup import BACKUP_VERSION, BackupError, BackupHeader
@@ -21,14 +22,6 @@ STALL_TIMEOUT_S: Final = 300.0
 RECORD_TIMEOUT_S: Final = 10.0
 
 _decode_page = msgspec.msgpack.Decoder(list[Entry]).decode
-
-
-@runtime_checkable
-class AdminPort(Protocol):
-    """A client transport that reaches the `Admin` service."""
-
-    def call_admin(self, endpoint: str, method: str, request: bytes) -> AsyncGenerator[bytes, None]:
-        """Yield the responses of a call. Raises `RpcError`, `StreamLost`."""
 
 
 class StreamUnsupported(BackupError):

@@ -7,7 +7,7 @@ import random
 from collections.abc import Awaitable, Callable, Sequence
 from math import inf
 from threading import get_ident
-from typing import Any, Self, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
 
 from replica.client import transaction as transactions
 from replica.client.arguments import (
@@ -73,6 +73,9 @@ from replica.kv.operations import (
     WhoAmI,
     Written,
 )
+
+if TYPE_CHECKING:
+    from replica.client.transport.admin import AdminCaller
 
 R = TypeVar("R")
 Future = asyncio.Future
@@ -572,6 +575,16 @@ class AsyncStore:
             self._bind()
         assert self._port is not None
         return await collect_status(self._port, as_timeout(timeout_s), self._view.endpoints)
+
+    def _admin(self) -> AdminCaller | None:
+        """Return a caller of the replicas' `Admin` service, or None if the transport does not reach it."""
+        from replica.client.transport.admin import AdminCaller, AdminPort  # an embedded store needs no gRPC
+
+        if asyncio.get_running_loop() is not self._loop:
+            self._bind()
+        assert self._port is not None
+        endpoints = (*self._port.endpoints, *self._view.endpoints)
+        return AdminCaller(self._port, endpoints) if isinstance(self._port, AdminPort) else None
 
     # -------------------------------------------------------------------------------------------------------- lifecycle
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final, TypeAlias
 
-from . import retention
+from . import artifact_roots, retention
 from .auth.state import LOGIN_PREFIX
 from .layout import META, CorruptState
 from .machine import StateMachine
@@ -36,9 +36,9 @@ def setting_records(reader: Reader) -> tuple[StateRecord, ...]:
 
 
 def system_keys(machine: StateMachine) -> tuple[KeyValue, ...]:
-    """Return the system keys that outlive a restore: the retention policy, unless it is not in force."""
-    item = machine.history.latest(retention.KEY)
-    return () if item is None or retention.read_retention(machine) is None else (item,)
+    """Return the system keys that outlive a restore: the artifact roots, and the retention policy if in force."""
+    keys = [artifact_roots.KEY] if retention.read_retention(machine) is None else [artifact_roots.KEY, retention.KEY]
+    return tuple(item for key in keys if (item := machine.history.latest(key)) is not None)
 
 
 def ordered_entries(machine: StateMachine) -> Iterator[Entry]:

@@ -8,11 +8,10 @@ from collections import Counter
 import msgspec
 
 from replica.datasets.content.manifest import MANIFEST
-from replica.datasets.content.sources import is_web
+from replica.datasets.content.sources import Source, is_web
 from replica.metadata.assets.stored_files import StorageOptions, find_root, map_in_threads, verify_files
 from replica.metadata.check import FAULTS_MAX
 from replica.metadata.model import Artifact
-from replica.metadata.storage.addresses import root_uri
 from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.database import Database
 from replica.metadata.traces.check import file_faults
@@ -43,7 +42,8 @@ async def check_files(
     quick: bool = False,
 ) -> FileReport:
     """Verify the files of artifacts and traces. A ``quick`` check compares only sizes, and only on this machine."""
-    report, roots = FileReport(), [root_uri(artifacts)]
+    root, storage_options = await db.artifact_root.locate(artifacts, storage_options)
+    report, roots = FileReport(), [root]
     stored: list[Artifact] = []  # all are read first: the revision may be compacted before the last file is hashed
     revision = await db.at(at)
     async for page in db.scan_prefix(db.keys.objects, revision):
@@ -54,7 +54,7 @@ async def check_files(
                 continue
             if isinstance(artifact, Artifact) and artifact.uri:
                 is_known = find_root(artifact, roots) or (MANIFEST in artifact.custom and not is_web(artifact.uri))
-                if is_known and (not quick or artifact.uri.startswith(("/", "file:"))):
+                if is_known and (not quick or Source(artifact.uri, storage_options).path is not None):
                     stored.append(artifact)
                 else:
                     report.external += 1
@@ -71,6 +71,6 @@ async def check_files(
         report.files += files
         report.count += len(faults)
         report.faults += faults[: FAULTS_MAX - len(report.faults)]
-        if faults and (root := find_root(artifact, roots)):
-            report.roots[root] += 1
+        if faults and (faulty := find_root(artifact, roots)):
+            report.roots[faulty] += 1
     return report

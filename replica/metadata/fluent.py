@@ -128,7 +128,7 @@ def start_run(
         attempt: a name that all ranks share and that changes with each restart; by default from that environment.
         reopen: resume the run even if it is complete.
         endpoints: as for `connect`.
-        artifacts: a directory or fsspec URL for files and models; by default ``SYNOD_ARTIFACTS``, or a local directory.
+        artifacts: a directory or fsspec URL for files and models; by default ``SYNOD_ARTIFACTS``, or the store's root.
         storage_options: passed to fsspec.
         offline: contact nothing, and leave the run for ``synod md sync``; by default ``SYNOD_OFFLINE``.
         mask_secrets, reclaim, machine, ttl_s, exit_timeout_s: see `AsyncMetadata.execution`.
@@ -257,8 +257,13 @@ def download(
             header = ref._started._role.header
             endpoints, prefix = header.url, header.prefix
         ref = ref.id or ref.execution  # the latter explains that the run is not in the store yet
-    artifact = _with_connection(endpoints, lambda store: find_artifact(Metadata(store, prefix=prefix), ref, name))
-    return fetch_files(artifact, target, storage_options)
+
+    def find(store: Store) -> tuple[Artifact, Mapping[str, Any] | None]:
+        metadata = Metadata(store, prefix=prefix)
+        return find_artifact(metadata, ref, name), reading_options(metadata, storage_options)
+
+    artifact, options = _with_connection(endpoints, find)
+    return fetch_files(artifact, target, options)
 
 
 def set_alias(
@@ -319,6 +324,12 @@ def watch_promotions(
         Metadata(store, prefix=prefix).watch_promotions(name, stage=stage, coalesce=coalesce) as moves,
     ):
         yield from moves
+
+
+def reading_options(metadata: Metadata, given: Mapping[str, Any] | None) -> Mapping[str, Any] | None:
+    """Return storage options that also reach the store's artifact root, if need be through a console."""
+    access = metadata.store.call(lambda store: metadata._inner(store).backend.db.artifact_root.locate(None, given))
+    return access.options
 
 
 def find_artifact(metadata: Metadata, ref: str | Ref, name: str | None) -> Artifact:

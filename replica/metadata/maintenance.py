@@ -53,7 +53,7 @@ class FileMaintenance:
         from replica.metadata.file_check import check_files
 
         db = self._backend.db
-        return await check_files(db, at=at, artifacts=to_root(artifacts), storage_options=storage_options)
+        return await check_files(db, at=at, artifacts=artifacts and to_root(artifacts), storage_options=storage_options)
 
 
 def to_root(location: Location | None) -> str:

@@ -45,6 +45,7 @@ from replica.metadata.storage.audit import AuditLog
 from replica.metadata.storage.database import PREFIX, Database
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.tracking.manager import RunManager
+from replica.metadata.tracking.progress import progress_bar
 from replica.metadata.upgrade import Upgrader
 
 if TYPE_CHECKING:
@@ -70,7 +71,9 @@ class AsyncMetadata:
         self.store, self.keys = store, db.keys
         self._puts = _Puts(backend.writer.put_object, backend.writer.put_edge)
         self._deleter = backend.deleter
-        self._contents = ContentStore(db, reader, backend.writer, backend.assets, backend.resolver)
+        self._contents = ContentStore(
+            db, reader, backend.writer, backend.assets, backend.resolver, progress_bar=progress_bar
+        )
         self._changes = ChangeReader(db, types, reader)
         self._maintenance = FileMaintenance(backend)
         self._upgrader = Upgrader(backend)

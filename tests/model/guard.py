@@ -62,6 +62,9 @@ REASONS = {
         POST traces/{trace_id}/assessments, PATCH traces/{trace_id}/assessments/{assessment_id},
         DELETE traces/{trace_id}/assessments/{assessment_id}
     """,
+    "it decides only how the bytes of other calls travel; see tests/integration/console/test_file_transfer.py": """
+        md root, PUT /api/synod/files/content, DELETE /api/synod/files/content
+    """,
     "it needs an S3 server; see tests/integration/console/test_s3_artifacts.py": """
         POST mpu/create/{directory}, POST mpu/complete/{directory}, POST mpu/abort/{directory}
     """,

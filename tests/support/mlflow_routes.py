@@ -13,11 +13,15 @@ from replica.console import Settings, create_app
 from replica.console.artifacts.root import ArtifactRoot
 from replica.console.artifacts.tree import RunTrees
 from replica.console.mlflow.api import MlflowApi
+from replica.metadata.storage.file_paths import prefix_tag
 from tests.support.traces import V3, export_request, feedback, location, span, summary
 
 API = "/api/2.0/mlflow/"
 FILES = "/api/2.0/mlflow-artifacts/artifacts"
 FILE = FILES + "/{path:path}"
+NATIVE = "/api/synod/files/"
+STORE = f"stores/{prefix_tag('md/')}unassigned"
+EMPTY = f"sha256:{hashlib.sha256().hexdigest()}"
 
 
 class Sample(NamedTuple):
@@ -75,6 +79,10 @@ READS = {
     "POST /graphql": Sample(1, 10, {"query": '{ mlflowGetRun(input: {runId: "$run"}) { run { info { runName } } } }'}),
     f"GET {FILES}": Sample(1, 9, {"path": DIRECTORY}),
     f"GET {FILE}": Sample(1, 2, {"path": f"{DIRECTORY}/old.txt"}),
+    f"GET {NATIVE}root": Sample(1, 1, {}),
+    f"GET {NATIVE}status": Sample(1, 1, {"path": f"{DIRECTORY}/old.txt"}),
+    f"GET {NATIVE}content": Sample(1, 1, {"path": f"{DIRECTORY}/old.txt"}),
+    f"GET {NATIVE}listing": Sample(1, 1, {"path": DIRECTORY}),
     "GET traces": Sample(1, 4, EXPERIMENTS),
     "GET traces/{trace_id}/info": Sample(1, 3, TRACE),
     "GET get-trace-artifact": Sample(1, 3, {"request_id": "tr-$trace"}),
@@ -153,6 +161,8 @@ WRITES = {
     f"POST {V3}traces/{{trace_id}}/assessments": Sample(1, 6, TRACE | {"assessment": feedback()}),
     f"PATCH {ASSESSMENT}": Sample(1, 6, ASSESSED | {"assessment": feedback(value=2), "update_mask": "feedback"}),
     f"DELETE {ASSESSMENT}": Sample(1, 6, ASSESSED),
+    f"PUT {NATIVE}content": Sample(1, 4, {"path": f"{STORE}/1/f-$run/empty", "digest": EMPTY}),
+    f"DELETE {NATIVE}content": Sample(1, 1, {"path": f"{STORE}/traces/missing"}),
     f"PUT {FILE}": Sample(2, 13, {"path": f"{DIRECTORY}/new.txt"}),
     f"DELETE {FILE}": Sample(4, 33, {"path": f"{DIRECTORY}/old.txt"}),
 }
@@ -211,6 +221,8 @@ class Scenario:
         arguments = {"params" if method == "GET" else "json": fields}
         if path == "upload-artifact":
             arguments["params"] = fields
+        if path.startswith(NATIVE):
+            arguments = {"params": fields}
         if path == "/v1/traces":
             arguments["headers"] = {"x-mlflow-experiment-id": self.values["experiment"]}
         return await client.request(method, path if path.startswith("/") else API + path, **arguments)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from replica.cli.exit_status import EXIT_STATUS_HELP
+from replica.cli.md.artifact_root import root as root_command
 from replica.cli.md.common import (
     at_option,
     kind_option,
@@ -332,6 +333,7 @@ for command in (
     export_command,
     import_command,
     check,
+    root_command,
     relocate,
     backup,
     restore,

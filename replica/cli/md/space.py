@@ -14,6 +14,7 @@ from replica.cli.md.common import open_metadata, print_table, ref_argument, stor
 from replica.output import json_text, printable
 
 if TYPE_CHECKING:
+    from replica.client import AsyncStore
     from replica.metadata import Deletion
 
 STORAGE_FAILED: Final = 1
@@ -27,7 +28,7 @@ pattern_option = click.option(
     "--pattern", metavar="GLOB", help="The names of the files or models that are checkpoints, such as 'epoch-*.pt'."
 )
 artifacts_option = click.option(
-    "--artifacts", metavar="DIRECTORY|URL", help="The artifact root; by default SYNOD_ARTIFACTS, or the local one."
+    "--artifacts", metavar="DIRECTORY|URL", help="The artifact root; by default SYNOD_ARTIFACTS, or the store's."
 )
 
 
@@ -116,10 +117,14 @@ def purge(*, ref: str, keep_files: bool, as_json: bool, **connection: Any) -> No
     from replica.metadata.backend import Backend
     from replica.metadata.space.deleter import default_policy, purge_artifact
 
-    prefix, policy = connection["prefix"], None if keep_files else default_policy(None)
+    async def run(store: AsyncStore) -> Deletion:
+        backend = Backend(store, prefix=connection["prefix"])
+        policy = None if keep_files else await default_policy(backend.db, None)
+        return (await purge_artifact(backend, target, policy))[1]
+
     with open_metadata(as_json=as_json, strict=True, **connection) as metadata:
         target = metadata.lookup(ref)
-        _, report = metadata.store.call(lambda store: purge_artifact(Backend(store, prefix=prefix), target, policy))
+        report = metadata.store.call(run)
     _print_report(report, as_json=as_json)
 
 

@@ -157,13 +157,13 @@ def cancel(*, ref: str, as_json: bool, **connection: Any) -> None:
 def download(*, ref: str, name: str | None, target: str | None, as_json: bool, **connection: Any) -> None:
     """Download a model or data set (classifier@production), or the file NAME of a run, and print its path."""
     from replica.datasets.content import ContentError
-    from replica.metadata.fluent import find_artifact
+    from replica.metadata.fluent import find_artifact, reading_options
     from replica.metadata.tracking.files import fetch_files
 
     with open_metadata(as_json=as_json, **connection) as metadata:
-        artifact = find_artifact(metadata, ref, name)
+        artifact, options = find_artifact(metadata, ref, name), reading_options(metadata, None)
     try:
-        path = fetch_files(artifact, target, None)
+        path = fetch_files(artifact, target, options)
     except ContentError as error:
         fail(error, FAILED)
     click.echo(json_text({"path": str(path), "id": artifact.id}) if as_json else printable(str(path)))

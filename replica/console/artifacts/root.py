@@ -15,6 +15,7 @@ import tempfile
 import threading
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import partial
 from typing import IO, TYPE_CHECKING, Final, NamedTuple, cast
 from urllib.parse import unquote
 
@@ -55,7 +56,7 @@ class Entry(NamedTuple):
         return self.size is None
 
 
-def check_path(path: str) -> str:
+def check_path(path: str, *, reserved: bool = False) -> str:
     """Return a relative path in its normal form; empty for the root itself. Raises `UnsafeName`."""
     if len(path.encode(errors="replace")) > PATH_BYTES_MAX:
         raise UnsafeName(f"an artifact path has at most {PATH_BYTES_MAX} bytes")
@@ -67,7 +68,7 @@ def check_path(path: str) -> str:
     if path.startswith("/") or decoded.startswith(("/", "\\")) or "\0" in path or ".." in _SEPARATORS.split(decoded):
         raise UnsafeName(f"{path!r} is not a relative path inside the artifact root")
     for name in names:
-        if name.startswith(RESERVED_PREFIX):
+        if name.startswith(RESERVED_PREFIX) and not reserved:
             raise UnsafeName(f"{path!r}: names that begin with {RESERVED_PREFIX} are reserved")
         if len(name.encode(errors="replace")) > NAME_BYTES_MAX:
             raise UnsafeName(f"{path!r}: a file name has at most {NAME_BYTES_MAX} bytes")
@@ -82,7 +83,9 @@ def join(*paths: str) -> str:
 class ArtifactRoot:
     """A local directory or an fsspec URL. Methods raise `UnsafeName`, `NoData`, other `ContentError` and `OSError`."""
 
-    def __init__(self, location: str, *, shared: bool = False) -> None:
+    def __init__(self, location: str, *, shared: bool = False, reserved: bool = False) -> None:
+        """With ``reserved``, a path may name one of Synod's own files, such as a manifest."""
+        self._check = partial(check_path, reserved=reserved)
         self.shared = shared
         """Whether stores under other key prefixes use the root too."""
         self.uri = absolute_uri(location, directory=True)
@@ -110,27 +113,27 @@ class ArtifactRoot:
             path = absolute.removeprefix(self.uri)
             path = unquote(path) if isinstance(self._backend, _LocalFiles) else path
         try:
-            return check_path(path)
+            return self._check(path)
         except UnsafeName:
             return None
 
     def uri_of(self, path: str) -> str:
         """Return the URI at which a client with access to the storage reads a file."""
-        return absolute_uri(Source(self.uri).child(check_path(path)).uri)
+        return absolute_uri(Source(self.uri).child(self._check(path)).uri)
 
     def stat(self, path: str) -> Entry | None:
         """Return the entry at a path, or None if there is none."""
-        return self._backend.stat(check_path(path))
+        return self._backend.stat(self._check(path))
 
     def entries(self, path: str) -> list[Entry]:
         """List a directory, by name; empty if it is a file or missing."""
-        entries = self._backend.entries(check_path(path))
+        entries = self._backend.entries(self._check(path))
         visible = (entry for entry in entries if not entry.name.startswith(RESERVED_PREFIX))
         return sorted(visible, key=lambda entry: (entry.name, entry.is_directory))  # on S3, a name can be both
 
     def open(self, path: str) -> tuple[IO[bytes], int]:
         """Open a file for reading, and return it with its size."""
-        path = check_path(path)
+        path = self._check(path)
         entry = self._backend.stat(path)
         if entry is None or entry.size is None:
             raise NoData(f"there is no artifact file {path!r}")
@@ -143,7 +146,7 @@ class ArtifactRoot:
 
     def check_new_file(self, path: str) -> str:
         """Like `check_path`, and check that no directory is at the path and no file above it."""
-        path = check_path(path)
+        path = self._check(path)
         entry = self._backend.stat(path)
         if not path or (entry is not None and entry.is_directory):
             raise UnsafeName(f"{path!r} is a directory: name a file")
@@ -156,7 +159,7 @@ class ArtifactRoot:
 
     def delete(self, path: str) -> None:
         """Delete a file or a directory, if it exists."""
-        if not (path := check_path(path)):
+        if not (path := self._check(path)):
             raise UnsafeName("the artifact root itself cannot be deleted")
         self._backend.delete(path)
 
@@ -175,11 +178,16 @@ class PendingFile:
             self._upload.write(chunk)
             self._hash.update(chunk)
 
+    @property
+    def digest(self) -> str:
+        """The digest of what has been written."""
+        return f"sha256:{self._hash.hexdigest()}"
+
     def commit(self) -> str:
         """Make the file durable and visible, and return its digest."""
         with self._lock:
             self._upload.commit()
-        return f"sha256:{self._hash.hexdigest()}"
+        return self.digest
 
     def discard(self) -> None:
         """Remove what is temporary. Call it after `commit` too."""

@@ -13,6 +13,7 @@ from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route, compile_path
 
 from replica.client import errors as client_errors
+from replica.console.artifacts import file_api
 from replica.console.artifacts.tree import RunTrees
 from replica.console.mlflow import codec, logged_models, registry, tracking
 from replica.console.mlflow.browsers import check_page_access
@@ -107,6 +108,7 @@ class MlflowApi:
         self._visitor_of = visitor_of
         self._clients = ClientPool(admit, trees.root)
         self._proxy = ArtifactProxy(trees)
+        self._files = file_api.FileApi(trees.root)
         self._presigned = PresignedTransfers(self._proxy, trees.root, trees.root.s3) if trees.root.s3 else None
         self._exact: dict[tuple[str, str], Handler] = {}
         self._patterns: list[tuple[str, re.Pattern[str], Handler]] = []
@@ -158,6 +160,8 @@ class MlflowApi:
         yield "GET", "/api/2.0/mlflow/logged-models/{model_id}/artifacts/files", self._download_model_file
         yield "GET", "/model-versions/get-artifact", self._download_version_file
         yield "POST", "/graphql", self._graphql
+        for method, path, handler in self._files.handlers():
+            yield method, path, _native_handler(handler)
 
     def _endpoints(self) -> tuple[Endpoint, ...]:
         return (
@@ -278,6 +282,10 @@ def _json_handler(endpoint: Endpoint) -> Handler:
         return await endpoint.handler(store, await _decode(endpoint.request, request, params))
 
     return handle
+
+
+def _native_handler(handler: file_api.Handler) -> Handler:
+    return lambda store, request, _params: handler(store.metadata.backend, request)
 
 
 async def _decode(kind: type[codec.Message], request: Request, params: dict[str, str]) -> codec.Message:

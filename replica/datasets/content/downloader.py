@@ -16,7 +16,6 @@ from replica.datasets.content.download_target import CacheTarget, UserTarget, st
 from replica.datasets.content.file_store import write_errors
 from replica.datasets.content.fileset import FileSet
 from replica.datasets.content.manifest import File
-from replica.datasets.content.sources import Source
 
 SMALL_FILE_BYTES: Final = 8 << 20
 """Files up to this size are fetched concurrently. Larger ones are fetched one by one, with concurrent blocks."""
@@ -53,7 +52,7 @@ class Downloader:
         if not deferred:
             self._target.prepare()
         small = [index for index, file in enumerate(files) if file.size <= SMALL_FILE_BYTES]
-        for_each(fetch, small, remote=Source(self._stored.uri).path is None)
+        for_each(fetch, small, remote=not self._stored.is_local)
         for index, file in enumerate(files):
             if file.size > SMALL_FILE_BYTES:
                 fetch(index)

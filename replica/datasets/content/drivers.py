@@ -33,6 +33,11 @@ def is_chained(uri: str) -> bool:
     return "::" in uri and (uri.partition(":")[0] in _WRAPPERS or "::" in uri.partition("/")[0].partition("[")[0])
 
 
+def is_managed(path: str) -> bool:
+    """Return True if a path in an artifact root lies among the files that Synod or MLflow's client has written."""
+    return f"{path}/".startswith("/stores/") or _MANAGED_DIRECTORY.search(f"{path}/") is not None
+
+
 def resolve(uri: str, options: Mapping[str, Any], *, literal: bool) -> tuple[Any, str]:
     """Return the file system and the path of a URI. Raises `ImportError` and `ValueError`.
 

@@ -75,6 +75,10 @@ def store_file(
                     raise
             if file.executable:
                 set_executable(target.path, executable=True)
+        elif target.console is not None:
+            from replica.datasets.content.console_upload import ConsoleUpload
+
+            ConsoleUpload(target.console, target.filesystem()[1], origin, file, meter).run()
         else:
             _put(origin, target, file, meter)
 

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from replica.datasets.content.block_fetcher import BlockFetcher
 from replica.datasets.content.cache import Cache
-from replica.datasets.content.digests import ProgressMeter, digest_file, digest_memory, for_each
+from replica.datasets.content.digests import Progress, ProgressMeter, digest_file, digest_memory, for_each
 from replica.datasets.content.discovery import describe
 from replica.datasets.content.errors import (
     AccessDenied,
@@ -59,6 +59,7 @@ def write(
     cache: Cache | None = None,
     options: ReadOptions | Mapping[str, Any] | None = None,
     storage_options: Mapping[str, Any] | None = None,
+    progress: Progress | None = None,
 ) -> tuple[str, str, Manifest]:
     """Store data, and return its URI, digest and manifest. Each guess issues a `DataWarning`.
 
@@ -71,6 +72,7 @@ def write(
         cache: receives the blocks of remote files.
         options: how the files are read as a table.
         storage_options: passed to fsspec; not stored.
+        progress: called with the bytes copied and the total.
 
     Raises:
         NoData: there is nothing at the path.
@@ -78,7 +80,9 @@ def write(
         WrongKey: a key column is missing, or the key is not unique.
         ContentError: also `NotATable`, `TooManyParts`, `AccessDenied`, `Unavailable` and `WriteFailed`.
     """
-    publisher = Publisher(name, tuple(key), read_options(options), cache or Cache(), storage_options, unique=unique)
+    publisher = Publisher(
+        name, tuple(key), read_options(options), cache or Cache(), storage_options, unique=unique, progress=progress
+    )
     if isinstance(data, str | os.PathLike):
         uri, digest, manifest = publisher.publish_path(os.fspath(data), uri)
     else:
@@ -100,8 +104,9 @@ class Publisher:
         storage: Mapping[str, Any] | None,
         *,
         unique: bool,
+        progress: Progress | None = None,
     ) -> None:
-        self._unique = unique
+        self._unique, self._progress = unique, progress
         self._name, self._key, self._options, self._cache, self._storage = name, key, options, cache, storage
 
     def publish_frame(self, data: Any, uri: str) -> tuple[str, str, Manifest]:
@@ -112,7 +117,7 @@ class Publisher:
         from replica.datasets.content.frames import to_arrow_table
 
         table = to_arrow_table(data)
-        directory = local_path(uri) if _is_directory(uri) else None
+        directory = local_path(uri) if _is_directory(uri) and Source(uri, self._storage).path else None
         with write_errors(uri):
             if directory is not None:
                 directory.mkdir(parents=True, exist_ok=True)
@@ -130,7 +135,7 @@ class Publisher:
         """Describe a file or directory, and copy it if ``uri`` names another location."""
         directory = self._is_source_directory(path)
         source_uri = absolute_uri(path, directory=directory)
-        origin = Source(source_uri, self._storage)
+        origin = Source(source_uri, self._storage if local_path(path) is None else None)
         in_place = not uri or absolute_uri(uri, directory=directory) == source_uri
         if origin.path is None and not in_place:
             raise ContentError(f"{path} is remote and cannot be copied: publish it in place, or download it first")
@@ -139,16 +144,18 @@ class Publisher:
         digest = combined_digest(manifest.files) if directory else manifest.files[0].digest
         if in_place:
             return source_uri, digest, manifest
+        meter = ProgressMeter(self._progress, sum(file.size for file in manifest.files))
+        target = Source(
+            Source(uri, self._storage).absolute_uri(directory=directory or _is_directory(uri)), self._storage
+        )
         if directory:
-            uri = absolute_uri(uri, directory=True)
-            store_files(origin, Source(uri, self._storage), manifest.files, ProgressMeter(None, 0), owned=False)
-            return uri, digest, manifest
-        target = Source(absolute_uri(uri, directory=_is_directory(uri)), self._storage)
+            store_files(origin, target, manifest.files, meter, owned=False)
+            return target.uri, digest, manifest
         if _is_directory(uri):
             suffix = Path(file_name(path)).suffix
             target = target.child(file_name(path) if is_web(uri) else unique_name(self._name, digest) + suffix)
-        store_file(origin, target, manifest.files[0], ProgressMeter(None, 0), owned=False)
-        return absolute_uri(target.uri), digest, manifest
+        store_file(origin, target, manifest.files[0], meter, owned=False)
+        return target.absolute_uri(), digest, manifest
 
     def _is_source_directory(self, path: str) -> bool:
         if (local := local_path(path)) is not None:

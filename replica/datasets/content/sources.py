@@ -13,13 +13,16 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 from urllib.parse import quote, unquote, urlsplit
 
 from replica.datasets.content.drivers import resolve
 from replica.datasets.content.errors import AccessDenied, Changed, ContentError, MissingLibrary, NoData, Unavailable
 from replica.extras import install_command
 from replica.platforms import native_path
+
+if TYPE_CHECKING:
+    from replica.datasets.content.console_files import ConsoleFiles
 
 T = TypeVar("T")
 
@@ -34,6 +37,9 @@ SOCKET_TIMEOUT_S: Final = 60
 
 LOCATION_VARIABLE: Final = "SYNOD_DATA_FOLDER"
 """The environment variable for the default location of frames: a directory or a URI."""
+
+CONSOLE_OPTION: Final = "synod.console"
+"""The storage option that holds the `ConsoleFiles` of an artifact root which this machine does not reach itself."""
 
 _RETRYING_LIBRARIES: Final = frozenset({"azure", "gcsfs"})
 """These raise after up to a minute of their own retries. With ours on top, a console's client would time out first."""
@@ -58,7 +64,11 @@ class Source:
         self._literal = literal
         self._options = dict(options or {})
         self._web = is_web(uri)
-        self.path = path if path is not None else _local(uri)
+        console: ConsoleFiles | None = self._options.get(CONSOLE_OPTION) if path is None else None
+        self._console_path = None if console is None else console.path_of(uri)
+        self.console = None if self._console_path is None else console
+        """The driver, if the file is reached through a console."""
+        self.path = path if path is not None or self.console else _local(uri)
         """The local path; None for a remote file."""
 
     def child(self, name: str) -> Source:
@@ -69,11 +79,21 @@ class Source:
         if self._web:
             base, mark, query = self.uri.partition("?")
             return Source(f"{base.rstrip('/')}/{quote(name)}{mark}{query}", self._options)
+        if self.console and self.uri.startswith("file:"):
+            name = quote(name)
         return Source(f"{self.uri.removesuffix('/')}/{name}", self._options, literal=True)
+
+    def absolute_uri(self, *, directory: bool = False) -> str:
+        """Like `absolute_uri`. A path behind a console is not resolved against this machine's directories."""
+        if self.console is None:
+            return absolute_uri(self.uri, directory=directory)
+        return self.uri.removesuffix("/") + "/" * directory
 
     def filesystem(self) -> tuple[Any, str]:
         """Return the fsspec file system and the literal path in it. Listings are current; see `drivers`."""
-        options, uri = dict(self._options), self.uri
+        if self.console is not None and self._console_path is not None:
+            return self.console, self._console_path
+        options, uri = {name: value for name, value in self._options.items() if name != CONSOLE_OPTION}, self.uri
         try:
             import fsspec
 

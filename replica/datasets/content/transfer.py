@@ -33,7 +33,7 @@ from replica.datasets.content.fileset import FileSet
 from replica.datasets.content.listing import check_name, list_files
 from replica.datasets.content.manifest import MANIFEST, MANIFEST_BYTES_MAX, UNLABELLED_LAYOUT, Manifest, combined_digest
 from replica.datasets.content.remote import stat
-from replica.datasets.content.sources import Source, absolute_uri, file_name, is_web
+from replica.datasets.content.sources import Source, file_name, is_web
 
 __all__ = ["Upload", "upload", "describe", "download"]
 
@@ -79,7 +79,7 @@ def upload(
     """
     local = Path(os.path.abspath(os.path.expanduser(path)))
     name = check_name(name if name is not None else local.name).rpartition("/")[2]
-    root = absolute_uri(os.fspath(location), directory=True)
+    root = Source(os.fspath(location), storage_options).absolute_uri(directory=True)
     if is_web(root):
         raise ContentError(f"cannot upload to the web server {root}: name a directory or an object store")
     origin = Source(str(local), path=str(local))
@@ -103,8 +103,8 @@ def upload(
     if not manifest.fits(inline_bytes_max):
         manifest = store_manifest(manifest, target)
         if not directory:
-            manifest = replace(manifest, external_uri=absolute_uri(target.uri, directory=True))
-    uri = absolute_uri((target if directory else target.child(name)).uri, directory=directory)
+            manifest = replace(manifest, external_uri=target.absolute_uri(directory=True))
+    uri = (target if directory else target.child(name)).absolute_uri(directory=directory)
     return Upload(uri, digest, {MANIFEST: manifest.as_property()}, size, len(files))
 
 

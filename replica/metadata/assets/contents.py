@@ -6,7 +6,9 @@ import asyncio
 import logging
 import os
 import uuid
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import AbstractContextManager
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from replica.extras import extra
@@ -17,6 +19,7 @@ from replica.metadata.errors import InvalidValue
 from replica.metadata.model import Artifact, AssetKind, Ref
 from replica.metadata.objects.reader import ObjectReader
 from replica.metadata.objects.writer import ObjectWriter
+from replica.metadata.storage.artifact_root import RootAccess
 from replica.metadata.storage.database import Database
 from replica.metadata.storage.file_paths import upload_directory
 from replica.metadata.storage.keys import EdgeCode
@@ -29,9 +32,16 @@ class ContentStore:
     """Connects versions with their files."""
 
     def __init__(
-        self, db: Database, reader: ObjectReader, writer: ObjectWriter, assets: AssetStore, resolver: Resolver
+        self,
+        db: Database,
+        reader: ObjectReader,
+        writer: ObjectWriter,
+        assets: AssetStore,
+        resolver: Resolver,
+        *,
+        progress_bar: Callable[[str], AbstractContextManager[Callable[[int, int], None]]],
     ) -> None:
-        self._db = db
+        self._db, self._progress_bar = db, progress_bar
         self._reader, self._writer = reader, writer
         self._assets = assets
         self._resolver = resolver
@@ -51,7 +61,8 @@ class ContentStore:
             raise InvalidValue(f"{found.label} is not an artifact, so it has no data")
         is_package = found.type == "synod.package"
         parts = await self._reader.neighbours(found, EdgeCode.DEPENDENCIES, revision, Artifact) if is_package else []
-        return Data(found, parts, cache=cache, storage_options=storage_options)
+        access = await self._db.artifact_root.locate(None, storage_options)
+        return Data(found, parts, cache=cache, storage_options=access.options)
 
     async def draft(
         self,
@@ -104,20 +115,34 @@ class ContentStore:
         with extra("data", "numpy", "pyarrow"):
             from replica.datasets.content.manifest import MANIFEST
             from replica.datasets.content.publisher import in_place_note, key_of, write
-            from replica.datasets.content.sources import default_location
 
         parts = [id_of(each) for each in of]
         revision, store = await asyncio.gather(self._db.at(None), self._writer.files.identity.ensure())
         if managed := not as_text("uri", uri) and (bool(copy) or not isinstance(data, str | os.PathLike)):
-            uri = f"{default_location()}{upload_directory(store, 'data', f'd-{uuid.uuid4().hex}')}/"
+            top, storage_options = await self._data_location(storage_options)
+            uri = f"{top}{upload_directory(store, 'data', f'd-{uuid.uuid4().hex}')}/"
         known = await self._assets.artifacts(parts, revision)
         columns = key_of(known if kind in {"annotation", "split"} else [], key)
-        location, found, manifest = await asyncio.to_thread(
-            write, data, name, uri=uri, key=columns, unique=unique, options=options, storage_options=storage_options
-        )
+        with self._progress_bar(f"uploading {name}") as progress:
+            store_data = partial(write, options=options, storage_options=storage_options, progress=progress)
+            location, found, manifest = await asyncio.to_thread(
+                store_data, data, name, uri=uri, key=columns, unique=unique
+            )
         if copy is None and (note := in_place_note(data, location)):
             logging.getLogger("synod.datasets").warning("%s. Pass copy=True to publish a copy, or copy=False", note)
         with_manifest = {**(properties or {}), MANIFEST: manifest.as_property()}
         return await self._assets.create_draft(
             kind, name, parts, register=managed, uri=location, digest=found, properties=with_manifest
         )
+
+    async def _data_location(self, storage_options: Mapping[str, Any] | None) -> RootAccess:
+        """Return where frames and copies go: ``SYNOD_DATA_FOLDER``, the recorded root, or the home directory."""
+        from replica.datasets.content.sources import LOCATION_VARIABLE, default_location
+
+        locator = self._db.artifact_root
+        if not os.environ.get(LOCATION_VARIABLE):
+            if (record := await locator.recorded()) is not None:
+                self._writer.add_root(record.root)
+                return RootAccess(record.root, (await locator.locate(None, storage_options, write=True)).options)
+            locator.warn_if_private(default_location(), LOCATION_VARIABLE)
+        return RootAccess(default_location(), storage_options)

@@ -44,9 +44,10 @@ async def backup(
     from replica.metadata.backup.creation import SnapshotWriter
     from replica.metadata.backup.repository import Repository
 
-    roots = [to_root(location) for location in (artifacts, *as_tuple(include, "include"))]
+    root, options = await self.backend.db.artifact_root.locate(artifacts and to_root(artifacts), storage_options)
+    roots = [root, *map(to_root, as_tuple(include, "include"))]
     repository = Repository(destination, storage_options)
-    return await SnapshotWriter(self, repository, roots, storage_options, verify=verify).run(progress)
+    return await SnapshotWriter(self, repository, roots, options, verify=verify).run(progress)
 
 
 async def restore(
@@ -70,5 +71,6 @@ async def restore(
     from replica.metadata.backup.restoration import SnapshotRestorer
 
     repository = Repository(source, storage_options)
-    restorer = SnapshotRestorer(self, repository, to_root(artifacts), storage_options)
+    root = await self.backend.db.artifact_root.direct_root(artifacts and to_root(artifacts), storage_options)
+    restorer = SnapshotRestorer(self, repository, to_root(root), storage_options)
     return await restorer.run(snapshot, progress)

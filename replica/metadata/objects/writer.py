@@ -73,7 +73,8 @@ class ObjectWriter:
     def add_root(self, location: str) -> None:
         """Store addresses relative to this artifact root too, besides the process's own."""
         if location and location not in self._roots:
-            self._roots[location] = root_uri(location)
+            is_uri = location.startswith("file:///") and location.endswith("/")  # which may be another machine's
+            self._roots[location] = location if is_uri else root_uri(location)
 
     async def put_object(
         self, make: Callable[..., O], kind: Kind, type_name: str, links: Sequence[tuple[EdgeKind, int]], **fields: Any

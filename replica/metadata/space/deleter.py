@@ -17,7 +17,7 @@ from replica.metadata.space.executor import PlanExecutor, Selector
 from replica.metadata.space.planner import Keep, Refuse, Scope
 from replica.metadata.space.reports import Deletion
 from replica.metadata.storage.addresses import root_uri
-from replica.metadata.storage.database import reclaiming
+from replica.metadata.storage.database import Database, reclaiming
 from replica.metadata.storage.file_paths import to_location
 from replica.metadata.storage.keys import EdgeCode
 
@@ -76,7 +76,7 @@ class Deleter:
                 raise missing_object(identity)
             return [identity]
 
-        policy = default_policy(storage_options) if remove_files else None
+        policy = await default_policy(self._backend.db, storage_options) if remove_files else None
         return await self._delete(select, _scope(cascade, keep, refuse), policy, dry_run=dry_run)
 
     async def delete_all(
@@ -108,7 +108,7 @@ class Deleter:
         async def select(revision: int) -> list[int]:
             return [identity for identity in await matches(revision) if confirmed is None or identity in confirmed]
 
-        policy = default_policy(storage_options) if remove_files else None
+        policy = await default_policy(self._backend.db, storage_options) if remove_files else None
         return await self._delete(select, _scope(cascade, keep, refuse), policy, dry_run=dry_run)
 
     async def _delete(self, select: Selector, scope: Scope, policy: Policy | None, *, dry_run: bool) -> Deletion:
@@ -151,7 +151,7 @@ class Deleter:
             )
 
         return await delete_selection(
-            backend, select, Scope(sweep=True), default_policy(storage_options), dry_run=dry_run
+            backend, select, Scope(sweep=True), await default_policy(self._backend.db, storage_options), dry_run=dry_run
         )
 
     async def purge(
@@ -165,17 +165,19 @@ class Deleter:
             WrongState: it is neither archived nor a draft.
             Referenced: an unpurged version depends on it, an alias points at it, or a running execution uses it.
         """
-        return (await purge_artifact(self._backend, ref, default_policy(storage_options) if remove_files else None))[0]
+        policy = await default_policy(self._backend.db, storage_options) if remove_files else None
+        return (await purge_artifact(self._backend, ref, policy))[0]
 
 
-def default_policy(
-    storage_options: Mapping[str, Any] | None, artifacts: str | os.PathLike[str] | None = None
+async def default_policy(
+    db: Database, storage_options: Mapping[str, Any] | None, artifacts: str | os.PathLike[str] | None = None
 ) -> Policy:
-    """Return the policy for an artifact root, by default this process's, and the default location of data frames."""
+    """Return the policy for an artifact root, by default the store's, and this user's default locations."""
     from replica.datasets.content.sources import default_location
 
-    roots = to_location(root_uri(artifacts)), to_location(default_location())
-    return Policy(roots=roots, storage_options=storage_options)
+    root, options = await db.artifact_root.locate(artifacts, storage_options, write=True)
+    roots = dict.fromkeys(map(to_location, (root, default_location(), root_uri(artifacts))))
+    return Policy(roots=tuple(roots), storage_options=options)
 
 
 def validate_retention(keep: object, pattern: str | None) -> int:

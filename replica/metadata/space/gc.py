@@ -85,7 +85,7 @@ class GarbageCollector:
                 Other stores with the same root may need them.
             adopt: ids of stores that no longer exist, such as the one that this store was restored from. Their files
                 count as this store's.
-            artifacts: the artifact root; by default ``SYNOD_ARTIFACTS``, or the local one.
+            artifacts: the artifact root; by default ``SYNOD_ARTIFACTS``, the store's, or the local one.
             storage_options: passed to fsspec.
             progress: called on the event loop with the stage, its steps done, and its steps in all.
         """
@@ -93,7 +93,7 @@ class GarbageCollector:
             raise InvalidValue("a pattern selects checkpoints, so it needs the number of them to keep")
         keep = 0 if keep_checkpoints is None else validate_retention(keep_checkpoints, pattern)
         policy = msgspec.structs.replace(
-            default_policy(storage_options, artifacts),
+            await default_policy(self._db, storage_options, artifacts),
             before_ms=None if grace_s == 0 else _period_start_ms("the grace period", grace_s),
             unregistered=unregistered,
             legacy=legacy,

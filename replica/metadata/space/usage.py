@@ -50,7 +50,7 @@ class UsageReader:
             dry_run=True, grace_s=0, artifacts=artifacts, storage_options=storage_options
         )
         usage = Usage(store=self._backend.files.identity.id, revision=db.newest_revision, garbage=garbage)
-        tally = _Tally(db.keys, usage, storage_options)
+        tally = _Tally(db.keys, usage, (await db.artifact_root.locate(artifacts, storage_options)).options)
         async for page in db.scan_prefix(db.keys.prefix, usage.revision):
             for item in page:
                 tally.add_record(item)

@@ -34,6 +34,7 @@ from replica.metadata.arguments import as_int, as_text, storable_text
 from replica.metadata.batching import map_concurrently
 from replica.metadata.errors import InvalidValue, NeedsTotalOrder, UnknownProperty, WrongLayout, logger
 from replica.metadata.model import Artifact, AuditRecord, Context, Execution, now_ms
+from replica.metadata.storage.artifact_root import RootLocator
 from replica.metadata.storage.codec import encode
 from replica.metadata.storage.keys import FIRST_LAYOUT, LAYOUT, LAYOUT_2, LAYOUT_3, NONCE_BIT, Keys, trailing_id
 from replica.metadata.storage.past_states import record_past_states
@@ -82,6 +83,7 @@ class Database:
     def __init__(self, store: AsyncStore, *, prefix: str = PREFIX, actor: str | None = None) -> None:
         self.store = store
         self.keys = Keys(prefix)
+        self.artifact_root = RootLocator(store, prefix)
         self.actor = as_text("an actor", actor) if actor is not None else _default_actor()
         self.layout = 0
         """The layout version as last read; 0 until the store is open. Another client may have upgraded it since."""

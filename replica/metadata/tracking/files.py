@@ -17,8 +17,8 @@ from replica.metadata.errors import InvalidValue
 from replica.metadata.lifecycle.records import Header
 from replica.metadata.model import FILE_TYPE, Artifact
 from replica.metadata.properties import validate_name
-from replica.metadata.storage.addresses import artifact_location
-from replica.metadata.storage.file_paths import UNASSIGNED, prefix_tag, upload_directory
+from replica.metadata.storage.artifact_root import RootAccess
+from replica.metadata.storage.file_paths import STORES, UNASSIGNED, parse_path, prefix_tag, upload_directory
 from replica.metadata.tracking.progress import progress_bar
 from replica.metadata.tracking.records import LoggedFile
 
@@ -52,15 +52,21 @@ def validate_artifact_name(name: object) -> str:
 
 
 def store_files(
-    record: LoggedFile, path: Path, header: Header, options: Mapping[str, Any] | None = None, *, quiet: bool = False
+    record: LoggedFile, path: Path, header: Header, target: RootAccess, *, quiet: bool = False
 ) -> LoggedFile:
-    """Upload a file or directory to the record's location. Returns the record with URI, digest and manifest."""
+    """Upload a file or directory to an artifact root. Returns the record with URI, digest and manifest."""
     store = header.store or prefix_tag(header.prefix) + UNASSIGNED
     directory = upload_directory(store, header.ref, record.external_id)
-    location = f"{(record.location or artifact_location()).rstrip('/')}/{directory}"
-    stored = _upload(path, location, record, options, quiet=quiet)
+    location = f"{target.root.rstrip('/')}/{directory}"
+    stored = _upload(path, location, record, target.options, quiet=quiet)
     properties = record.properties | stored.properties
     return msgspec.structs.replace(record, uri=stored.uri, digest=stored.digest, properties=properties, copy="")
+
+
+def root_of_upload(uri: str) -> str:
+    """Return the URI of the root in which `store_files` has put a file."""
+    root, separator, _ = uri.partition(f"/{STORES}/{path.store}/") if (path := parse_path(uri)) else ("", "", "")
+    return f"{root}/" if separator else ""
 
 
 def _upload(path: Path, location: str, record: LoggedFile, options: Mapping[str, Any] | None, *, quiet: bool) -> Any:
@@ -90,8 +96,10 @@ def _answers(location: str, options: Mapping[str, Any] | None) -> bool:
     """Return True if the storage answers a request that does not depend on the file."""
     from replica.datasets.content.sources import Source
 
+    if (source := Source(location, options)).console is not None:
+        return False  # its driver has tried them all
     try:
-        system, path = Source(location, options).filesystem()
+        system, path = source.filesystem()
         system.info(path)
     except Exception as error:  # noqa: BLE001 - each driver has its own errors
         return isinstance(error, FileNotFoundError | PermissionError)
@@ -100,12 +108,16 @@ def _answers(location: str, options: Mapping[str, Any] | None) -> bool:
 
 def is_stored(uri: str, options: Mapping[str, Any] | None) -> bool:
     """Return True if a file or directory exists. Raises `OSError` if its storage does not answer."""
+    from replica.datasets.content import NoData
     from replica.datasets.content.sources import Source
 
     try:
-        system, path = Source(uri, options).filesystem()
-        system.info(path)
-    except FileNotFoundError:
+        if (source := Source(uri, options)).path is not None:  # which needs no fsspec
+            os.stat(source.path)
+        else:
+            system, path = source.filesystem()
+            system.info(path)
+    except (FileNotFoundError, NoData):
         return False
     except Exception as error:  # each driver has its own errors
         raise OSError(f"{uri} cannot be read: {error}") from error

@@ -12,6 +12,7 @@ from replica.client.store import successor_of
 from replica.metadata.backend import Backend
 from replica.metadata.errors import AttemptNotStarted, NotFound, RunLost
 from replica.metadata.model import Artifact, Execution
+from replica.metadata.storage.artifact_root import RootAccess
 from replica.metadata.tracking.file_queue import FileWork
 from replica.metadata.tracking.files import UploadFailed
 from replica.metadata.tracking.handover import recover_attempts
@@ -167,6 +168,17 @@ class Flusher:
             await self.uploader.run_file_work(work, timeout_s)
 
         await self._across_restore(upload)
+
+    async def find_root(self) -> RootAccess | None:
+        """Return where the run's files go, or None if the store has never said so and does not answer now."""
+        locator = self.uploader.backend.db.artifact_root
+        if not self.unreachable:
+            with suppress(SynodError, TimeoutError):
+                async with asyncio.timeout(ANSWER_TIMEOUT_S):
+                    await locator.recorded()
+        if not locator.is_known:
+            return None
+        return await locator.upload_target("", self._config.storage_options, refresh=False)
 
     async def upload_workers(self) -> None:
         """Upload the logs of the local workers, and remove those that are complete."""

@@ -7,9 +7,10 @@ import concurrent.futures
 import os
 import socket
 import threading
-from collections.abc import Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
-from typing import Any
+from functools import partial
+from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
@@ -19,7 +20,7 @@ from replica.metadata.backend import Backend
 from replica.metadata.errors import RunLost, WrongState
 from replica.metadata.lifecycle.records import Begin, End, Header
 from replica.metadata.model import COMPLETE, RUN_TYPE, Artifact, Execution, now_ms
-from replica.metadata.tracking.file_queue import FileQueue, FileWork
+from replica.metadata.tracking.file_queue import FileQueue
 from replica.metadata.tracking.files import UploadFailed
 from replica.metadata.tracking.flusher import ANSWER_TIMEOUT_S, RETRY_S, UPLOAD_EVERY_S, Flusher
 from replica.metadata.tracking.heartbeat import Heartbeat
@@ -30,6 +31,8 @@ from replica.metadata.tracking.signals import SIGTERM, TERMINATION_TIMEOUT_S, ra
 from replica.metadata.tracking.system_metrics import SystemMonitor
 from replica.metadata.tracking.worker import RunHandle, is_embedded
 from replica.platforms import now
+
+R = TypeVar("R")
 
 
 class Owner:
@@ -90,7 +93,8 @@ class Owner:
             SIGTERM.add(self)
             if not self._config.offline:
                 work = (self._keep_lease(), self._keep_uploading())
-                self.recorder.files.execute = self._execute_file_work
+                self.recorder.files.execute = lambda work: self._call(partial(self.flusher.run_file_work, work))
+                self.recorder.find_root = partial(self._call, self.flusher.find_root)
                 self._tasks = [asyncio.create_task(each, name="synod-run") for each in work]
             if params or not self.header.id:
                 await self.flusher.flush_briefly(ANSWER_TIMEOUT_S)
@@ -125,9 +129,10 @@ class Owner:
             await self.flusher.flush()
             await self.recorder.files.flush()
 
-    def _execute_file_work(self, work: FileWork) -> None:
+    def _call(self, work: Callable[[], Coroutine[Any, Any, R]]) -> R:
+        """Run ``work`` on the run's event loop, from another thread. Raises `Closed`."""
         if self._loop.is_running():
-            future = asyncio.run_coroutine_threadsafe(self.flusher.run_file_work(work), self._loop)
+            future = asyncio.run_coroutine_threadsafe(work(), self._loop)
             while self._loop.is_running():
                 if concurrent.futures.wait([future], RETRY_S).done or future.done():
                     return future.result()

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import concurrent.futures
 import glob
 import os
 import time
 import uuid
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any, Final
@@ -14,6 +15,8 @@ from typing import Any, Final
 import msgspec
 
 from replica.client import Options
+from replica.client.artifact_roots import is_cluster_url
+from replica.client.errors import Closed
 from replica.metadata.arguments import as_dict, as_text, id_of
 from replica.metadata.assets.aliases import model_aliases
 from replica.metadata.errors import InvalidValue
@@ -26,9 +29,18 @@ from replica.metadata.objects.params import PARAMS_MAX, batches, flatten
 from replica.metadata.objects.tags import TAGS_MAX, validate_tags
 from replica.metadata.properties import validate_custom
 from replica.metadata.space.deleter import validate_retention
+from replica.metadata.storage.addresses import artifact_location
+from replica.metadata.storage.artifact_root import RootAccess, named_target
 from replica.metadata.tracking.file_copies import FileCopies
 from replica.metadata.tracking.file_queue import FileQueue
-from replica.metadata.tracking.files import UnusableSource, UploadFailed, as_path, store_files, validate_artifact_name
+from replica.metadata.tracking.files import (
+    StorageUnreachable,
+    UnusableSource,
+    UploadFailed,
+    as_path,
+    store_files,
+    validate_artifact_name,
+)
 from replica.metadata.tracking.records import Input, LoggedFile, Params, Points, Tags
 from replica.metadata.tracking.redaction import REDACTED, redact
 from replica.metadata.tracking.settings import logger
@@ -83,6 +95,8 @@ class Recorder:
         self.log = LogWriter(directory, kind, header)
         self.files = FileQueue(lambda: LogWriter(directory, "files", self.header), self.warn_once)
         self.directory, self.header, self.config = directory, header, config
+        self.find_root: Callable[[], RootAccess | None] | None = None
+        """Calls `Flusher.find_root`. None if the process has no connection."""
         self.transfers: set[str] = set()
         """The external ids of the files that are being uploaded right now."""
         self.ended = False
@@ -267,13 +281,16 @@ class Recorder:
 
     def _store(self, record: LoggedFile, path: Path) -> bool:
         """Upload a file now, or else leave a copy in the spool. Returns True if it was uploaded."""
-        queue, failure = self.files, None
+        queue, failure, background = self.files, None, False
         # Versions are numbered in the order in which they were logged.
         if queue.has_series(record) and not queue.outage:
             queue.wait()
         if not (self.config.offline or queue.outage or queue.has_series(record)):
             try:
-                record = store_files(record, path, self.header, self.config.storage_options)
+                if (target := self._target()) is None:
+                    background = True  # so that `flush` waits for it, as it does for the run's other records
+                    raise StorageUnreachable(f"the store does not answer where {record.name} belongs")
+                record = store_files(record, path, self.header, target)
             except UnusableSource:
                 raise
             except UploadFailed as error:
@@ -283,12 +300,24 @@ class Recorder:
                 if not self.ended:
                     self.log.append(record)
                     return True
-        if self.ended or (waiting := queue.add(record, path, failure=failure)) is None:
+        if self.ended or (waiting := queue.add(record, path, background=background, failure=failure)) is None:
             self._leave_for_sync(record, path)
             return False
         if failure is None and not queue.outage:
             queue.wait()
         return waiting.done
+
+    def _target(self) -> RootAccess | None:
+        """Return where files go, or None if only the store knows that and does not answer."""
+        options = self.config.storage_options
+        if (named := named_target(self.config.location, options)) is not None:
+            return named
+        if self.find_root is None or not is_cluster_url(self.header.url):
+            return RootAccess(artifact_location(), options)
+        try:
+            return self.find_root()
+        except (Closed, RuntimeError, concurrent.futures.CancelledError):  # the run or the interpreter is ending
+            return None
 
     def _leave_for_sync(self, record: LoggedFile, path: Path) -> None:
         """Spool a file in a log of its own: another thread has ended the run during its upload."""

@@ -38,7 +38,7 @@ from replica.metadata.storage.keys import EdgeCode
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.tracking.backfill import Backfill, plan_backfill
 from replica.metadata.tracking.file_uploader import FileRegistrar, FileUploader, waiting_files
-from replica.metadata.tracking.files import UnusableSource, UploadFailed, store_files
+from replica.metadata.tracking.files import UnusableSource, UploadFailed, root_of_upload, store_files
 from replica.metadata.tracking.heartbeat import Heartbeat
 from replica.metadata.tracking.losses import predates_restore, report_gap, require_files, require_input
 from replica.metadata.tracking.ranks import join_attempt
@@ -342,8 +342,8 @@ class Uploader:
                 (output for output in outputs if bool(output.asset) == record.model), record.keep, record.pattern
             )
 
-        policy = default_policy(self._storage_options, record.location)
         try:
+            policy = await default_policy(backend.db, self._storage_options, record.location)
             report = await delete_selection(backend, select, Scope(sweep=True), policy)
             problems = [*report.errors, *(REASONS[reason] for reason in report.files_left)]
         except SynodError as error:
@@ -397,10 +397,11 @@ class Uploader:
         backend, run = self.backend, self.header.id
         if isinstance(record, LoggedFile):
             if predates_restore(record, self.header):
-                await require_files(record, self._storage_options)
+                access = await backend.db.artifact_root.locate(record.location, self._storage_options)
+                await require_files(record, access.options)
             stored = await self.store_copy(log, record)
             await backend.types.define_built_in(MODEL_TYPE if record.model else FILE_TYPE)
-            backend.writer.add_root(stored.location)
+            backend.writer.add_root(stored.location or root_of_upload(stored.uri))
             fields = {name: getattr(stored, name) for name in ("uri", "digest", "external_id", "properties")}
             fields["create_time_ms"] = 0 if self.backfill is None else self.backfill.create_time_ms
             action, aliases = ("log model", stored.aliases) if stored.model else ("log artifact", None)
@@ -430,8 +431,9 @@ class Uploader:
         if not path.is_relative_to(log.path.resolve()):
             raise UnusableSource(f"the copy {record.copy!r} of {record.name} lies outside the spool")
         header = msgspec.structs.replace(self.header, store=await self.backend.files.identity.ensure())
+        target = await self.backend.db.artifact_root.upload_target(record.location, self._storage_options)
         transfer = asyncio.create_task(
-            asyncio.to_thread(store_files, record, path, header, self._storage_options, quiet=not self._replay)
+            asyncio.to_thread(store_files, record, path, header, target, quiet=not self._replay)
         )
         try:
             while not transfer.done():  # the storage's driver has its own timeouts

@@ -21,16 +21,16 @@ from replica.wire import typed as wire
 
 __all__ = ["CALLER", "AdminGuard"]
 
-READ_ONLY_METHODS: Final = frozenset({"Status", "Digest", "Metrics", "MeasureLinks"})
+READ_ONLY_METHODS: Final = frozenset({"Status", "Digest", "Metrics", "MeasureLinks", "GetArtifactRoot"})
 """The methods that every authenticated client may call."""
 
-QUORUM_METHODS: Final = frozenset({"ReplaceMember", "SwitchProtocol", "SetRetention"})
+QUORUM_METHODS: Final = frozenset({"ReplaceMember", "SwitchProtocol", "SetRetention", "SetArtifactRoot"})
 """The methods that change the whole cluster, and so are never authorized by a state that may be behind."""
 
 CATCH_UP_RETRIES: Final = 3
 """So that those outlast an election."""
 
-ALL_KEYS_METHODS: Final = frozenset({"Backup"})
+ALL_KEYS_METHODS: Final = frozenset({"Backup", "SetArtifactRoot"})
 """The methods that an admin with prefixes may not call."""
 
 CALLER: Final[ContextVar[str]] = ContextVar("caller", default="the replica")

@@ -40,6 +40,7 @@ from replica.storage.errors import StorageError
 from replica.transport import LinkFault
 from replica.wire import typed as wire
 
+from .artifact_roots import ArtifactRoots
 from .backups import BackupSender
 from .draining import drain
 from .guard import CALLER
@@ -106,13 +107,16 @@ class AdminService(wire.AdminServicer):
         self._housekeeper = housekeeper
         self._reconfigurer = Reconfigurer(engine, disk, links)
         self._retention = RetentionManager(engine, disk, snapshots)
+        self._artifact_roots = ArtifactRoots(engine)
         self._switcher = ProtocolSwitcher(engine, disk, links, participant, self._reconfigurer)
         self._upgrader = upgrader
         self._backups = BackupSender(engine, disk, snapshots)
 
-    def _require_member(self) -> None:
+    def _require_member(self, cluster: str = "") -> None:
         if not self._engine.started:
             raise RpcError(Status.UNAVAILABLE, self._engine.availability.reason)
+        if cluster and cluster != (own := self._disk.storage.identity.cluster):
+            raise RpcError(Status.UNAVAILABLE, f"this replica belongs to cluster {own!r}, the client to {cluster!r}")
 
     async def Status(self, request: wire.StatusRequest, context: Any) -> wire.StatusReply:  # noqa: N802
         """Return the replica's status. Works in every state."""
@@ -186,6 +190,17 @@ class AdminService(wire.AdminServicer):
         self._require_member()
         await self._retention.set(Retention(request.keep_s, request.keep_revisions))
         return wire.SetRetentionReply()
+
+    @_audited
+    async def SetArtifactRoot(self, request: wire.SetArtifactRootRequest, context: Any) -> wire.SetArtifactRootReply:  # noqa: N802
+        """Record where a metadata store keeps its files."""
+        self._require_member(request.cluster)
+        return await self._artifact_roots.set(request)
+
+    async def GetArtifactRoot(self, request: wire.GetArtifactRootRequest, context: Any) -> wire.GetArtifactRootReply:  # noqa: N802
+        """Return where a metadata store keeps its files."""
+        self._require_member(request.cluster)
+        return await self._artifact_roots.get(request)
 
     async def Digest(self, request: wire.DigestRequest, context: Any) -> wire.DigestReply:  # noqa: N802
         """Return a digest of the state, once the requested position is applied."""

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from typing import Literal, TypeAlias
+from urllib.parse import quote
 
 import msgspec
 
 from replica.consensus.interface import Configuration, Member
 from replica.driver.backpressure import UNSYNCED_BYTES_MAX
+from replica.kv.artifact_roots import RootRecord
 from replica.kv.operations import BATCH_OPERATIONS_MAX, SESSION_WINDOW
 
 Bytes: TypeAlias = int
@@ -244,6 +246,25 @@ class ConsoleConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
     """Further options for ``synod console``, in shell syntax."""
 
 
+class ArtifactRootConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Where clients put the files of a metadata store, until ``synod md root`` records it in the store.
+
+    Give all replicas the same settings.
+    """
+
+    location: str = ""
+    """The consoles' ``--artifacts``: an absolute directory without symbolic links, or the URL of an object store."""
+    consoles: list[str] = []
+    """The URLs at which clients reach the consoles. Clients send their credentials there."""
+    prefix: str = "md/"
+    """The key prefix of the metadata store."""
+
+    def to_record(self) -> RootRecord:
+        """Return the settings as a record."""
+        root = f"file://{quote(self.location)}" if self.location.startswith("/") else self.location
+        return RootRecord(root and root.removesuffix("/") + "/", tuple(self.consoles))
+
+
 class NodeConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The configuration of one replica."""
 
@@ -305,6 +326,8 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     """The etcd-compatible API."""
     console: ConsoleConfig = ConsoleConfig()
     """The web console."""
+    artifact_root: ArtifactRootConfig = ArtifactRootConfig()
+    """The default location of the files of runs and models."""
     enable_fault_injection: bool = False
     """Allow `Admin.InjectFaults`, which disrupts links and the disk. For experiments only."""
     bootstrap: bool = False

@@ -19,7 +19,7 @@ from replica.consensus.timing import require_overridable
 from replica.kv.operations import BATCH_OPERATIONS_MAX, OPERATION_BYTES_MAX, SESSION_WINDOW
 from replica.storage.data_directory import is_formatted
 
-from .fields import CompactionPolicy, MemberConfig, NodeConfig, SecurityConfig, SnapshotPolicy
+from .fields import ArtifactRootConfig, CompactionPolicy, MemberConfig, NodeConfig, SecurityConfig, SnapshotPolicy
 
 __all__ = ["validate"]
 
@@ -44,6 +44,14 @@ def _check_console(config: NodeConfig) -> None:
         )
 
 
+def _check_artifact_root(config: ArtifactRootConfig) -> None:
+    record = config.to_record()
+    if problem := record.problem():
+        raise ConfigurationError(f"artifact_root: {problem}")
+    if record.root.startswith("file:") and not record.consoles:
+        raise ConfigurationError("artifact_root.consoles: name a console, or record the directory with `synod md root`")
+
+
 def validate(config: NodeConfig) -> None:
     if not config.cluster:
         raise ConfigurationError("cluster: must not be empty")
@@ -55,6 +63,7 @@ def validate(config: NodeConfig) -> None:
     _check_limits(config)
     _check_security(config.security)
     _check_console(config)
+    _check_artifact_root(config.artifact_root)
     if not 1 <= config.etcd.login_ttl_s <= 365 * 86_400:
         raise ConfigurationError(f"etcd.login_ttl_s: {config.etcd.login_ttl_s} is not between a second and a year")
     if config.log.metrics_every_s < 0:

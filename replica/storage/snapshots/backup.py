@@ -81,7 +81,7 @@ class BackupHeader(msgspec.Struct, frozen=True, array_like=True):
     hashed_keys: bool = False
     """The source stored only the digests of long keys (`replica.consensus.interface.bounded_key`)."""
     system_keys: tuple[KeyValue, ...] = ()
-    """The retention policy, if one was in force."""
+    """The artifact roots and the retention policy, in key order."""
 
 
 class BackupFooter(msgspec.Struct, frozen=True, array_like=True):

@@ -220,6 +220,42 @@ class SetRetentionReply(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
 
+class SetArtifactRootRequest(_message.Message):
+    __slots__ = ("cluster", "prefix", "root", "consoles")
+    CLUSTER_FIELD_NUMBER: _ClassVar[int]
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    ROOT_FIELD_NUMBER: _ClassVar[int]
+    CONSOLES_FIELD_NUMBER: _ClassVar[int]
+    cluster: str
+    prefix: str
+    root: str
+    consoles: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, cluster: _Optional[str] = ..., prefix: _Optional[str] = ..., root: _Optional[str] = ..., consoles: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class SetArtifactRootReply(_message.Message):
+    __slots__ = ("revision",)
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    revision: int
+    def __init__(self, revision: _Optional[int] = ...) -> None: ...
+
+class GetArtifactRootRequest(_message.Message):
+    __slots__ = ("cluster", "prefix", "at_least")
+    CLUSTER_FIELD_NUMBER: _ClassVar[int]
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    AT_LEAST_FIELD_NUMBER: _ClassVar[int]
+    cluster: str
+    prefix: str
+    at_least: int
+    def __init__(self, cluster: _Optional[str] = ..., prefix: _Optional[str] = ..., at_least: _Optional[int] = ...) -> None: ...
+
+class GetArtifactRootReply(_message.Message):
+    __slots__ = ("root", "consoles")
+    ROOT_FIELD_NUMBER: _ClassVar[int]
+    CONSOLES_FIELD_NUMBER: _ClassVar[int]
+    root: str
+    consoles: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, root: _Optional[str] = ..., consoles: _Optional[_Iterable[str]] = ...) -> None: ...
+
 class BackupRequest(_message.Message):
     __slots__ = ("at_least",)
     AT_LEAST_FIELD_NUMBER: _ClassVar[int]

@@ -39,6 +39,16 @@ class AdminStub(object):
                 request_serializer=replica_dot_wire_dot_v1_dot_admin__pb2.SetRetentionRequest.SerializeToString,
                 response_deserializer=replica_dot_wire_dot_v1_dot_admin__pb2.SetRetentionReply.FromString,
                 )
+        self.SetArtifactRoot = channel.unary_unary(
+                '/synod.v1.Admin/SetArtifactRoot',
+                request_serializer=replica_dot_wire_dot_v1_dot_admin__pb2.SetArtifactRootRequest.SerializeToString,
+                response_deserializer=replica_dot_wire_dot_v1_dot_admin__pb2.SetArtifactRootReply.FromString,
+                )
+        self.GetArtifactRoot = channel.unary_unary(
+                '/synod.v1.Admin/GetArtifactRoot',
+                request_serializer=replica_dot_wire_dot_v1_dot_admin__pb2.GetArtifactRootRequest.SerializeToString,
+                response_deserializer=replica_dot_wire_dot_v1_dot_admin__pb2.GetArtifactRootReply.FromString,
+                )
         self.Backup = channel.unary_stream(
                 '/synod.v1.Admin/Backup',
                 request_serializer=replica_dot_wire_dot_v1_dot_admin__pb2.BackupRequest.SerializeToString,
@@ -128,6 +138,20 @@ class AdminServicer(object):
 
     def SetRetention(self, request, context):
         """Record how long old revisions stay readable. Send it to the leader, if there is one.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SetArtifactRoot(self, request, context):
+        """Record where a metadata store keeps its files. Send it to the leader, if there is one.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetArtifactRoot(self, request, context):
+        """That record, or else the one in this replica's configuration. It needs no quorum.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -238,6 +262,16 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.SetRetention,
                     request_deserializer=replica_dot_wire_dot_v1_dot_admin__pb2.SetRetentionRequest.FromString,
                     response_serializer=replica_dot_wire_dot_v1_dot_admin__pb2.SetRetentionReply.SerializeToString,
+            ),
+            'SetArtifactRoot': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetArtifactRoot,
+                    request_deserializer=replica_dot_wire_dot_v1_dot_admin__pb2.SetArtifactRootRequest.FromString,
+                    response_serializer=replica_dot_wire_dot_v1_dot_admin__pb2.SetArtifactRootReply.SerializeToString,
+            ),
+            'GetArtifactRoot': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetArtifactRoot,
+                    request_deserializer=replica_dot_wire_dot_v1_dot_admin__pb2.GetArtifactRootRequest.FromString,
+                    response_serializer=replica_dot_wire_dot_v1_dot_admin__pb2.GetArtifactRootReply.SerializeToString,
             ),
             'Backup': grpc.unary_stream_rpc_method_handler(
                     servicer.Backup,
@@ -386,6 +420,40 @@ class Admin(object):
         return grpc.experimental.unary_unary(request, target, '/synod.v1.Admin/SetRetention',
             replica_dot_wire_dot_v1_dot_admin__pb2.SetRetentionRequest.SerializeToString,
             replica_dot_wire_dot_v1_dot_admin__pb2.SetRetentionReply.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def SetArtifactRoot(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/synod.v1.Admin/SetArtifactRoot',
+            replica_dot_wire_dot_v1_dot_admin__pb2.SetArtifactRootRequest.SerializeToString,
+            replica_dot_wire_dot_v1_dot_admin__pb2.SetArtifactRootReply.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def GetArtifactRoot(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/synod.v1.Admin/GetArtifactRoot',
+            replica_dot_wire_dot_v1_dot_admin__pb2.GetArtifactRootRequest.SerializeToString,
+            replica_dot_wire_dot_v1_dot_admin__pb2.GetArtifactRootReply.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

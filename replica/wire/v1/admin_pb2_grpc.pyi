@@ -48,6 +48,18 @@ class AdminStub:
     ]
     """Record how long old revisions stay readable. Send it to the leader, if there is one."""
 
+    SetArtifactRoot: grpc.UnaryUnaryMultiCallable[
+        replica.wire.v1.admin_pb2.SetArtifactRootRequest,
+        replica.wire.v1.admin_pb2.SetArtifactRootReply,
+    ]
+    """Record where a metadata store keeps its files. Send it to the leader, if there is one."""
+
+    GetArtifactRoot: grpc.UnaryUnaryMultiCallable[
+        replica.wire.v1.admin_pb2.GetArtifactRootRequest,
+        replica.wire.v1.admin_pb2.GetArtifactRootReply,
+    ]
+    """That record, or else the one in this replica's configuration. It needs no quorum."""
+
     Backup: grpc.UnaryStreamMultiCallable[
         replica.wire.v1.admin_pb2.BackupRequest,
         replica.wire.v1.admin_pb2.BackupChunk,
@@ -145,6 +157,18 @@ class AdminAsyncStub:
         replica.wire.v1.admin_pb2.SetRetentionReply,
     ]
     """Record how long old revisions stay readable. Send it to the leader, if there is one."""
+
+    SetArtifactRoot: grpc.aio.UnaryUnaryMultiCallable[
+        replica.wire.v1.admin_pb2.SetArtifactRootRequest,
+        replica.wire.v1.admin_pb2.SetArtifactRootReply,
+    ]
+    """Record where a metadata store keeps its files. Send it to the leader, if there is one."""
+
+    GetArtifactRoot: grpc.aio.UnaryUnaryMultiCallable[
+        replica.wire.v1.admin_pb2.GetArtifactRootRequest,
+        replica.wire.v1.admin_pb2.GetArtifactRootReply,
+    ]
+    """That record, or else the one in this replica's configuration. It needs no quorum."""
 
     Backup: grpc.aio.UnaryStreamMultiCallable[
         replica.wire.v1.admin_pb2.BackupRequest,
@@ -253,6 +277,22 @@ class AdminServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[replica.wire.v1.admin_pb2.SetRetentionReply, collections.abc.Awaitable[replica.wire.v1.admin_pb2.SetRetentionReply]]:
         """Record how long old revisions stay readable. Send it to the leader, if there is one."""
+
+    @abc.abstractmethod
+    def SetArtifactRoot(
+        self,
+        request: replica.wire.v1.admin_pb2.SetArtifactRootRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[replica.wire.v1.admin_pb2.SetArtifactRootReply, collections.abc.Awaitable[replica.wire.v1.admin_pb2.SetArtifactRootReply]]:
+        """Record where a metadata store keeps its files. Send it to the leader, if there is one."""
+
+    @abc.abstractmethod
+    def GetArtifactRoot(
+        self,
+        request: replica.wire.v1.admin_pb2.GetArtifactRootRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[replica.wire.v1.admin_pb2.GetArtifactRootReply, collections.abc.Awaitable[replica.wire.v1.admin_pb2.GetArtifactRootReply]]:
+        """That record, or else the one in this replica's configuration. It needs no quorum."""
 
     @abc.abstractmethod
     def Backup(

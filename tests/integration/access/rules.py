@@ -71,13 +71,14 @@ OPERATIONS = [
 
 SERVICES = {
     **dict.fromkeys(("Health/Check", "Health/List", "Health/Watch", "ServerReflection/ServerReflectionInfo"), OPEN),
-    **{f"Admin/{name}": ANY for name in ("Status", "Digest", "Metrics", "MeasureLinks")},
+    **{f"Admin/{name}": ANY for name in ("Status", "Digest", "Metrics", "MeasureLinks", "GetArtifactRoot")},
     **{f"Admin/{name}": ADMIN for name in ("Verify", "TakeSnapshot", "ReplaceMember", "SwitchProtocol", "Yield")},
     **{
         f"Admin/{name}": ADMIN
         for name in ("Drain", "HoldFeatureLevel", "InjectFaults", "RecordBackup", "Settings", "SetRetention")
     },
     "Admin/Backup": ROOT,
+    "Admin/SetArtifactRoot": ROOT,
 }
 """The other gRPC methods that are not etcd's. Their samples are empty."""
 

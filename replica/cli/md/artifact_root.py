@@ -1,0 +1,93 @@
+"""`synod md root`: shows and records where the files of a store go."""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from replica.cli.exit_status import EXIT_STATUS_HELP, FAILED, fail
+from replica.cli.md.common import open_metadata, store_options
+from replica.output import json_text, printable
+
+if TYPE_CHECKING:
+    from replica.client import AsyncStore
+    from replica.kv.artifact_roots import RootRecord
+    from replica.metadata.storage.artifact_root import RootLocator
+
+
+@click.command(epilog=EXIT_STATUS_HELP)
+@click.argument("location", required=False, metavar="[DIRECTORY|URL]")
+@click.option("--console", "consoles", multiple=True, metavar="URL", help="A console that serves the root; repeatable.")
+@click.option("--clear", is_flag=True, help="Record that the store has no root. No file is touched.")
+@store_options
+def root(*, location: str | None, consoles: tuple[str, ...], clear: bool, as_json: bool, **connection: Any) -> None:
+    """Print a cluster's artifact root and consoles, or record them.
+
+    Clients then need no artifact setting, and send their credentials to these consoles. With only --console, the root
+    is the one that they serve. Recording needs an administrator, replaces the whole record, and moves no file.
+    """
+    from replica.datasets.content import ContentError
+    from replica.kv.artifact_roots import RootRecord
+    from replica.metadata.storage.database import Database
+
+    if clear and (location or consoles):
+        raise click.UsageError("--clear takes neither a location nor --console")
+    if location == "":
+        raise click.UsageError("the location is empty; to remove the record, pass --clear")
+
+    async def run(store: AsyncStore) -> RootRecord:
+        db = Database(store, prefix=connection["prefix"])
+        await db.revision()
+        if clear or location or consoles:
+            await db.artifact_root.record(RootRecord() if clear else await _new(db.artifact_root, location, consoles))
+        return await db.artifact_root.recorded() or RootRecord()
+
+    try:
+        with open_metadata(as_json=as_json, **connection) as metadata:
+            record = metadata.store.call(run)
+    except (ContentError, OSError) as error:
+        fail(ContentError(f"{error}. Nothing was changed"), FAILED)
+    if as_json:
+        click.echo(json_text({"root": record.root or None, "consoles": record.consoles}))
+        return
+    click.echo(printable(f"root     {record.root or 'none: each client has its own'}"))
+    for url in record.consoles:
+        click.echo(f"console  {url}")
+
+
+async def _new(locator: RootLocator, location: str | None, consoles: tuple[str, ...]) -> RootRecord:
+    """Return the record for a command's arguments, after asking the consoles that this machine reaches."""
+    import asyncio
+
+    from replica.datasets.content.console_client import ConsolesUnavailable
+    from replica.datasets.content.console_files import ConsoleFiles
+    from replica.datasets.content.sources import local_path
+    from replica.kv.artifact_roots import RootRecord, console_url_problem
+    from replica.metadata import InvalidValue
+    from replica.metadata.maintenance import to_root
+    from replica.metadata.storage.artifact_root import PROBE_FILE
+
+    locator.require_cluster()
+    consoles = tuple(dict.fromkeys(url.rstrip("/") for url in consoles))
+    if problem := next(filter(None, map(console_url_problem, consoles)), ""):
+        raise InvalidValue(problem)
+    uri, problems = to_root(location) if location else "", []
+    for url in consoles:
+        files = ConsoleFiles(locator.route(uri, (url,)))
+        try:
+            uri = (await asyncio.to_thread(files.call, "GET", "root", "/", rounds=1))["root"]
+        except ConsolesUnavailable as error:
+            if error.serves_another:
+                raise
+            problems.append(str(error))
+    if not uri:
+        raise ConsolesUnavailable("; ".join([*problems, "name the root, to record it without asking a console"]))
+    for problem in problems:
+        click.echo(printable(f"Warning: {problem}"), err=True)
+    if not consoles and (directory := local_path(uri)) is not None:
+        if not os.path.isdir(directory):  # noqa: ASYNC240
+            raise InvalidValue(f"there is no directory {directory}: run this where the root is, or name its console")
+        (directory / PROBE_FILE).touch()  # by which clients tell it from another directory of that name
+    return RootRecord(uri, consoles)

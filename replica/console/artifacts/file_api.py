@@ -1,0 +1,254 @@
+"""The API through which Synod's own clients reach the artifact root: see `replica.datasets.content.console_files`.
+
+It serves stored paths, not the trees of runs, within the caller's `ArtifactScope`. It never changes a file: a client
+may add files to an upload until that is registered, and remove those of traces or that the collector has condemned. The
+console keeps nothing between requests, so each may reach another one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+import secrets
+import threading
+import time
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
+
+import msgspec
+from starlette.requests import Request
+from starlette.responses import JSONResponse, Response
+
+from replica.atomic_files import write_atomically
+from replica.client.errors import PermissionDenied
+from replica.console.artifacts.responses import content_disposition, file_response
+from replica.console.artifacts.root import ArtifactRoot, check_path
+from replica.console.artifacts.scope import ArtifactScope
+from replica.datasets.content.console_client import API, API_HEADER
+from replica.datasets.content.errors import NoData
+from replica.datasets.content.sources import Source
+from replica.metadata.assets.stored_files import SHA256, hash_file, stat
+from replica.metadata.backend import Backend
+from replica.metadata.errors import AlreadyExists, InvalidValue
+from replica.metadata.storage.artifact_root import PROBE_FILE, cluster_name
+from replica.metadata.storage.file_paths import hash_path, parse_path, to_location
+from replica.metadata.storage.file_storage import StoredDirectory
+
+if TYPE_CHECKING:
+    from replica.console.artifacts.s3 import S3Transfers
+
+PROBE_LIFETIME_S: Final = 10.0
+"""An older probe is replaced before it is reported, so that no copy of the root has the current one."""
+
+WRITE_BYTES: Final = 4 << 20
+"""One buffer of this size is written while the next arrives."""
+
+ETAGS_BYTES_MAX: Final = 2 << 20
+
+_TRACE_FILE: Final = re.compile(r"stores/[^/]+/traces/")
+
+Handler: TypeAlias = Callable[[Backend, Request], Awaitable[Response]]
+_Call: TypeAlias = Callable[[Backend, Request, str], Awaitable[object]]
+
+
+class FileApi:
+    """The handlers. They raise `SynodError`, `ContentError` and `OSError`."""
+
+    def __init__(self, root: ArtifactRoot) -> None:
+        self._root = ArtifactRoot(root.uri, shared=root.shared, reserved=True)
+        self._probe_lock = threading.Lock()
+
+    def handlers(self) -> Iterator[tuple[str, str, Handler]]:
+        """Yield the method, path and handler of every route."""
+        calls: list[tuple[str, str, _Call]] = [
+            ("GET", "root", self._describe),
+            ("GET", "status", self._status),
+            ("GET", "listing", self._list),
+            ("GET", "content", self._read),
+            ("PUT", "content", self._write),
+            ("DELETE", "content", self._remove),
+        ]
+        if self._root.s3 is not None:
+            calls += [
+                ("GET", "link", self._link),
+                ("POST", "parts", self._begin_parts),
+                ("PUT", "parts", self._complete_parts),
+                ("DELETE", "parts", self._abort_parts),
+            ]
+        for method, name, call in calls:
+            yield method, API + name, partial(self._respond, call)
+
+    async def _respond(self, call: _Call, backend: Backend, request: Request) -> Response:
+        params = request.query_params
+        await backend.db.open_nearby()
+        served = {
+            "cluster": cluster_name(backend.db.store),
+            "prefix": backend.keys.prefix.decode(),
+            "root": self._root.uri,
+        }
+        for name, own in served.items():
+            if (meant := params.get(name) or own) != own:
+                return JSONResponse({"message": f"it serves the {name} {own!r}, not {meant!r}"}, status_code=421)
+        result = await call(backend, request, check_path(params.get("path", ""), reserved=True))
+        if not isinstance(result, Response):
+            result = Response(msgspec.json.encode(result or {}), media_type="application/json")
+        result.headers[API_HEADER] = "1"
+        return result
+
+    # ------------------------------------------------------------------------------------------------------- reading
+
+    async def _describe(self, backend: Backend, _request: Request, _path: str) -> object:
+        await backend.db.revision()  # the replicas refuse an anonymous caller
+        return {"root": self._root.uri, "probe": await asyncio.to_thread(self._probe)}
+
+    def _probe(self) -> str:
+        """Return the current content of the root's probe file; empty if it has none."""
+        if (directory := Source(self._root.uri).path) is None:
+            return ""
+        path = os.path.join(directory, PROBE_FILE)
+        with self._probe_lock, suppress(OSError, ValueError):
+            with suppress(OSError), open(path, encoding="ascii") as file:
+                status = os.fstat(file.fileno())
+                is_own = not hasattr(os, "geteuid") or status.st_uid == os.geteuid()
+                if is_own and abs(time.time() - status.st_mtime) < PROBE_LIFETIME_S:
+                    return file.read(64)
+            os.makedirs(directory, exist_ok=True)
+            with suppress(FileNotFoundError):
+                os.unlink(path)  # a replaced file would keep its owner
+            write_atomically(path, (probe := secrets.token_hex(16)).encode(), durable=False)
+            return probe
+        return ""
+
+    async def _status(self, backend: Backend, _request: Request, path: str) -> object:
+        await self._require_readable(backend, path)
+        return await asyncio.to_thread(self._stat, path)
+
+    def _stat(self, path: str) -> dict[str, Any]:
+        if (entry := self._root.stat(path)) is None:
+            raise NoData(f"there is no file at {self._root.uri}{path}")
+        if entry.is_directory:
+            return {"type": "directory", "size": 0}
+        info = stat(self._source(path))
+        times = [info.get(field) for field in ("ETag", "etag", "mtime", "LastModified", "last_modified")]
+        return {"type": "file", "size": entry.size, "etag": hash_path(repr(times)).decode() if any(times) else ""}
+
+    async def _list(self, backend: Backend, _request: Request, path: str) -> object:
+        await self._require_readable(backend, path)
+        if not path:
+            raise InvalidValue("the whole artifact root is not listed: name a directory in it")
+        await asyncio.to_thread(self._root.stat, path)  # refuses a link that leaves the root
+        return await asyncio.to_thread(self._stored(path).files)
+
+    async def _read(self, backend: Backend, request: Request, path: str) -> object:
+        await self._require_readable(backend, path)
+        return await file_response(self._root, path, byte_range=request.headers.get("range", ""))
+
+    async def _link(self, backend: Backend, _request: Request, path: str) -> object:
+        await self._require_readable(backend, path)
+        await asyncio.to_thread(self._stat, path)
+        return {"url": await asyncio.to_thread(self._s3.download_url, path, content_disposition(path))}
+
+    async def _require_readable(self, backend: Backend, path: str) -> None:
+        await ArtifactScope(self._root, backend, await backend.db.revision()).require(path)
+
+    # ------------------------------------------------------------------------------------------------------- writing
+
+    async def _write(self, backend: Backend, request: Request, path: str) -> None:
+        digest, size = request.query_params.get("digest", ""), _number(request.headers.get("content-length"), "length")
+        if not SHA256.match(digest):
+            raise InvalidValue("an upload names its digest, as sha256: and 64 hexadecimal digits. Nothing was stored")
+        if await self._is_stored(backend, path):
+            async for _ in request.stream():  # the client reads the response only after it has sent the file
+                pass
+            if await asyncio.to_thread(hash_file, self._source(path)) != digest:
+                raise AlreadyExists(f"another file is at {path!r}, and was not changed")
+            return
+        file = await asyncio.to_thread(self._root.create, path, size)
+        writing = asyncio.ensure_future(asyncio.sleep(0))
+        try:
+            buffer = bytearray()
+            async for chunk in request.stream():
+                buffer += chunk
+                if len(buffer) >= WRITE_BYTES:
+                    await writing
+                    writing, buffer = asyncio.ensure_future(asyncio.to_thread(file.write, buffer)), bytearray()
+            await writing
+            await asyncio.to_thread(file.write, buffer)
+            if file.digest != digest:
+                raise InvalidValue(f"{path!r} changed while it was sent, and was not stored: finish writing it first")
+            await asyncio.to_thread(file.commit)
+        finally:
+            await asyncio.shield(asyncio.gather(writing, asyncio.to_thread(file.discard), return_exceptions=True))
+
+    async def _begin_parts(self, backend: Backend, request: Request, path: str) -> object:
+        if await self._is_stored(backend, path):
+            raise AlreadyExists(f"a file is at {path!r}, and was not changed")
+        await asyncio.to_thread(self._root.check_new_file, path)
+        count = _number(request.query_params.get("count"), "count")
+        upload, urls = await asyncio.to_thread(self._s3.begin_presigned, path, count)
+        return {"upload": upload, "urls": urls}
+
+    async def _complete_parts(self, backend: Backend, request: Request, path: str) -> None:
+        upload, size = request.query_params.get("upload", ""), _number(request.query_params.get("size"), "size")
+        if _number(request.headers.get("content-length"), "length") > ETAGS_BYTES_MAX:
+            raise InvalidValue("the list of parts is too long. Nothing was stored")
+        try:
+            etags = msgspec.json.decode(await request.body(), type=list[str])
+        except msgspec.MsgspecError as error:
+            raise InvalidValue(f"the body is not a list of ETags ({error}). Nothing was stored") from None
+        if not await self._is_stored(backend, path):  # if it is, the response to an earlier attempt was lost
+            await asyncio.to_thread(self._s3.complete, path, upload, etags)
+        if (await asyncio.to_thread(self._stat, path))["size"] != size:
+            raise AlreadyExists(f"the file at {path!r} does not have {size} bytes")
+
+    async def _abort_parts(self, backend: Backend, request: Request, path: str) -> None:
+        await ArtifactScope(self._root, backend, await backend.db.revision()).require(path, write=True)
+        await asyncio.to_thread(self._s3.abort, path, request.query_params.get("upload", ""))
+
+    async def _is_stored(self, backend: Backend, path: str) -> bool:
+        """Return True if a file exists. If not, check that the caller may add it."""
+        revision, group = await backend.db.revision(), parse_path(f"/{path}")
+        await ArtifactScope(self._root, backend, revision).require(path, write=True)
+        if group is None or group.kind != "upload" or group.root != "/" or not group.inner:
+            raise PermissionDenied(f"{path!r} is not in the directory of an upload. Nothing was stored")
+        if (entry := await asyncio.to_thread(self._root.stat, path)) is not None and not entry.is_directory:
+            return True
+        if any(await backend.db.fetch_prefixes(backend.keys.file_records_of(group.group), revision)):
+            raise AlreadyExists(f"{group.directory!r} belongs to an artifact already, and takes no further file")
+        return False
+
+    async def _remove(self, backend: Backend, _request: Request, path: str) -> None:
+        revision = await backend.db.revision()
+        await ArtifactScope(self._root, backend, revision).require(path, write=True)
+        if (group := parse_path(f"/{path}")) is None:
+            is_released = _TRACE_FILE.match(path) is not None
+        else:
+            is_released = await backend.db.get_key(backend.keys.condemnation(group.group), revision) is not None
+        if not is_released:
+            raise PermissionDenied(f"{path!r} may still be needed, and was not removed: delete its artifact instead")
+        await asyncio.to_thread(self._unlink, path)
+
+    def _unlink(self, path: str) -> None:
+        if (entry := self._root.stat(path)) is not None and not entry.is_directory:
+            self._stored(path).remove([""], lambda: None)
+            self._stored(path).remove_empty_directories()
+
+    @property
+    def _s3(self) -> S3Transfers:
+        assert self._root.s3 is not None
+        return self._root.s3
+
+    def _source(self, path: str) -> Source:
+        return Source(self._root.uri).child(path)
+
+    def _stored(self, path: str) -> StoredDirectory:
+        return StoredDirectory(to_location(self._root.uri), path, None)
+
+
+def _number(text: str | None, what: str) -> int:
+    if text is None or not (text.isascii() and text.isdecimal() and len(text) < 20):
+        raise InvalidValue(f"the request needs its {what} as a number. Nothing was changed")
+    return int(text)
