@@ -59,11 +59,6 @@ class Findings:
     suggested: Mapping[int, tuple[tuple[str, ...], Ints]] = field(default_factory=dict)
     violations: tuple[Violation, ...] = ()
 
-    def __setstate__(self, state: list[Any]) -> None:
-        """Restore a pickle. One of 0.4.0 has no violations."""
-        for each, value in zip(fields(self), (*state, ()), strict=False):
-            object.__setattr__(self, each.name, value)
-
     @property
     def wrong(self) -> NDArray[np.bool_]:
         """Boolean mask of the cells that count as errors."""
@@ -164,3 +159,13 @@ class Findings:
                 float(self.probabilities[row, column]),
                 self.suggestion(row, column),
             )
+
+
+def _restore(self: Findings, state: list[Any]) -> None:
+    """Restore a pickle. One of 0.4.0 has no violations."""
+    for each, value in zip(fields(self), (*state, ()), strict=False):
+        object.__setattr__(self, each.name, value)
+
+
+# Early releases of Python 3.11 replace a `__setstate__` in the body of a frozen data class with slots.
+Findings.__setstate__ = _restore  # type: ignore[attr-defined]
