@@ -364,17 +364,22 @@ class Data:
             Changed: a file does not match its digest.
             NoData: the version has no URI, or a file is missing.
             NotATable: the files cannot be read as a table.
+            WrongKey: a package's split cannot be applied.
             ContentError: a column does not exist.
         """
         if rows < 1:
             raise ValueError(f"rows, the batch size, must be at least 1, not {rows}")
-        schema, table = self.schema, self._base._table
+        yield from self._scan(self._base._table, columns, filters, rows)
+
+    def _scan(self, table: Table, columns: Iterable[str] | None, filters: Any, rows: int) -> Iterator[Any]:
+        """Implement `batches` on the data set's table, however that opens its files."""
         from replica.datasets.content.filters import filter_batch, parse_filters
+        from replica.datasets.content.packages import check_row_matches, require_named
         from replica.datasets.content.table import all_of
 
         wanted = self._select_schema(columns).names
         own = table.schema.names
-        conditions = parse_filters(filters, schema)
+        conditions = parse_filters(filters, self.schema)
         pushed_down = [each for each in conditions if each.columns.issubset(own)]
         after_join = [each for each in conditions if not each.columns.issubset(own)]
         needed = set(wanted).union(*(each.columns for each in after_join), *(each.key for each in self._joined_tables))
@@ -384,9 +389,12 @@ class Data:
             batch = read
             for each in self._joined_tables:
                 batch = each.join(batch)
-            batch = filter_batch(batch, all_of(after_join)).select(wanted)
+            batch = filter_batch(batch, all_of(after_join))
+            require_named(self._joined_tables, batch)
+            batch = batch.select(wanted)
             for begin in range(0, len(batch), rows):
                 yield batch.slice(begin, min(rows, len(batch) - begin))
+        check_row_matches(self._joined_tables, table)
 
     def _select_schema(self, columns: Iterable[str] | None) -> Any:
         schema = self.schema

@@ -9,7 +9,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from replica.datasets.content.errors import WrongKey, warn_about
+from replica.datasets.content.errors import WrongKey
 
 SPLIT_COLUMNS: Final = ("split", "part", "partition", "subset", "set", "fold")
 """In a split with several columns besides its key, the first of these names each sample's split."""
@@ -90,7 +90,10 @@ class JoinedTable:
         self._splits = _split_values(table, named or own) if is_split else None
         self._selected: Any = None
         """If one split was selected, whether each key belongs to it."""
-        self._should_name_all = is_split and not named
+        self.must_name_all = is_split and bool(own) and not named
+        """True for a split whose columns may be data about its samples, or may assign all samples to splits."""
+        self.has_matched = not self.key_count
+        """False until one of the keys has been found in the data set, unless there are none."""
 
     @property
     def split_names(self) -> list[str]:
@@ -109,21 +112,20 @@ class JoinedTable:
         matched[self._keys.find(table).drop_null().to_numpy()] = True
         return self._table.filter(~matched)
 
+    def find(self, batch: Any) -> Any:
+        """Return, for each row of a batch, the position of its key in the table, or null."""
+        positions = self._keys.find(batch)
+        self.has_matched |= positions.null_count < len(positions)
+        return positions
+
     def join(self, batch: Any) -> Any:
         """Left-join the table to a batch. A table with only key columns filters the batch instead (a semi-join)."""
-        positions = self._keys.find(batch)
+        positions = self.find(batch)
         if not self.names:
             return batch.filter(pc.is_valid(positions))
         if self._selected is not None:
             kept = self._selected.take(positions)
             batch, positions = batch.filter(kept), positions.filter(kept)
-        if self._should_name_all and positions.null_count:
-            self._should_name_all = False
-            warn_about(
-                self.label,
-                "this split has columns besides its key, so the package also yields the samples that it does not "
-                "name: publish only the key to leave them out",
-            )
         for name, old in self.names.items():
             column = self._table.column(old)
             taken = column.chunk(0).take(positions) if column.num_chunks else pa.nulls(len(batch), column.type)

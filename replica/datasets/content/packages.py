@@ -98,11 +98,50 @@ def _check_matches(joined: JoinedTable, samples: Any) -> JoinedTable:
     unmatched = joined.unmatched(samples)
     if not len(unmatched) or not len(samples):
         return joined
-    given, expected = (", ".join(repr(t.column(n)[0].as_py()) for n in joined.key) for t in (unmatched, samples))
+    given, expected = _first_key(joined, unmatched), _first_key(joined, samples)
     if len(unmatched) == joined.key_count:
         raise _refusal(joined.label, f"it names {given}, and none of the files, such as {expected}")
     warn_about(joined.label, f"{len(unmatched)} of its keys name no sample of the data set, such as {given}")
     return joined
+
+
+def check_row_matches(joins: list[JoinedTable], rows: Table) -> None:
+    """After a scan, refuse a split that names none of the table's rows, and warn of such an annotation.
+
+    A filtered scan may have skipped the rows that a part names, so its key is then read up to the first match.
+    """
+    for each in joins:
+        if each.has_matched:
+            continue
+        example = None
+        for batch in rows.batches(list(each.key)):
+            each.find(batch)
+            if each.has_matched:
+                break
+            example = batch.slice(0, 1) if example is None and len(batch) else example
+        if not each.has_matched and example is not None:
+            given, expected = _first_key(each, each.unmatched(example)), _first_key(each, example)
+            reason = f"it names {given}, and none of the rows, such as {expected}"
+            if each.is_split:
+                raise _refusal(each.label, reason)
+            warn_about(each.label, reason)
+
+
+def require_named(joins: list[JoinedTable], batch: Any) -> None:
+    """Refuse to yield a sample that a split may or may not mean to leave out."""
+    for each in joins:
+        if each.must_name_all and (positions := each.find(batch)).null_count:
+            omitted = _first_key(each, batch.filter(positions.is_null()))
+            raise _refusal(
+                each.label,
+                f"it has columns besides its key, and does not name {omitted}. "
+                "To leave such samples out, publish only the key as the split, and the other columns as an annotation. "
+                "If a column assigns samples to splits, call it 'split'",
+            )
+
+
+def _first_key(joined: JoinedTable, table: Any) -> str:
+    return ", ".join(repr(table.column(name)[0].as_py()) for name in joined.key)
 
 
 def _join(label: str, part: Part, table: Any, key: tuple[str, ...], taken: list[str]) -> JoinedTable:
@@ -167,4 +206,5 @@ def apply(joins: list[JoinedTable], samples: Any) -> tuple[Any, Any]:
     batch = pa.record_batch([column.combine_chunks() for column in table.columns], table.column_names)
     for each in joins:
         batch = each.join(batch)
+    require_named(joins, batch)
     return batch.column(position).to_numpy(), batch.select([name for each in joins for name in each.names])

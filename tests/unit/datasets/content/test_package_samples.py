@@ -136,6 +136,7 @@ def test_files_are_keyed_by_relative_path_without_a_declared_key(md, images, tab
     [
         ("split", {"data": {"name": ["i/cat/1.png"]}}, "names 'i/cat/1.png', and none of the files"),
         ("split", {"data": {"id": [1]}, "key": "id"}, "keyed by relative path"),
+        ("split", {"data": {"name": ["cat/1.png"], "weight": [0.5]}}, "does not name 'dog/1.png'"),
         ("split", {"uri": "file:///missing.csv"}, "no digest"),
         ("annotation", {"data": {"a": ["cat/1.png"], "b": [1]}}, "no column names the files"),
         ("annotation", {"data": {"name": ["cat/1.png"] * 2, "b": [1, 2]}}, "unique=False"),
@@ -146,6 +147,39 @@ def test_a_part_that_does_not_fit_the_files_is_refused(md, images, kind, argumen
     for read in (len, list, lambda data: data.shard(), lambda data: data.files):
         with pytest.raises(WrongKey, match=message):
             read(package)
+
+
+@pytest.mark.parametrize(
+    ("table", "message"),
+    [
+        ({"id": [7, 8]}, "names 7, and none of the rows, such as 1"),
+        ({"id": [7], "part": ["train"]}, "none of the rows"),
+        ({"id": [1], "weight": [0.5]}, "does not name 2"),
+    ],
+)
+def test_a_split_that_does_not_fit_the_rows_is_refused(md, table, message):
+    rows = publish(md, "dataset", "d", data={"id": [1, 2]}, key="id")
+    package = md.open(md.package("p", [rows, publish(md, "split", "s", [rows], data=table)]))
+    for view in (package, *package.splits.values()):
+        for read in (len, list, Data.to_arrow, lambda data: list(data.shard())):
+            with pytest.raises(WrongKey, match=message):
+                read(view)
+
+
+def test_an_annotation_that_names_no_row_warns(md):
+    rows = publish(md, "dataset", "d", data={"id": [1]}, key="id")
+    package = md.open(md.package("p", [rows, publish(md, "annotation", "a", [rows], data={"id": [7], "x": [1]})]))
+    with pytest.warns(DataWarning, match="none of the rows"):
+        assert package.to_arrow().to_pylist() == [{"id": 1, "x": None}]
+
+
+def test_a_filter_may_exclude_the_rows_that_a_split_names_or_does_not_name(md):
+    rows = publish(md, "dataset", "d", data={"id": [1, 2]}, key="id")
+    first = md.open(md.package("p", [rows, publish(md, "split", "s", [rows], data={"id": [1]})]))
+    assert first.to_arrow(filters=[("id", "==", 2)]).num_rows == 0
+    uses = md.open(md.package("q", [rows, publish(md, "split", "u", [rows], data={"id": [1], "use": ["fit"]})]))
+    assert uses.to_arrow(["id"], [("use", "==", "fit")]).to_pylist() == [{"id": 1}]
+    assert list(uses.split("fit")) == [{"id": 1, "use": "fit"}]
 
 
 @pytest.mark.parametrize("kind", ["split", "annotation"])
@@ -167,7 +201,6 @@ def test_whole_files_of_a_table_cannot_bypass_a_split_of_its_rows(md):
     ("kind", "arguments", "message", "count"),
     [
         ("split", {"data": {"name": ["cat/1.png", "cat/2.png"]}}, "1 of its keys name no sample", 1),
-        ("split", {"data": {"name": ["cat/1.png"], "weight": [0.5]}}, "also yields the samples", 2),
         ("split", {"properties": {"seed": 1}}, "has no data", 2),
         ("annotation", {"uri": "file:///masks/"}, "is not joined", 2),
     ],
