@@ -4,16 +4,23 @@ from __future__ import annotations
 
 import base64
 import re
+from collections.abc import Iterator
+from itertools import islice
 from typing import Any, Final
 
 import msgspec
 
-from replica.datasets.content import Data
+from replica.datasets.content import ContentError, Data, File
+from replica.datasets.content.block_fetcher import BlockFetcher
+from replica.datasets.content.file_reader import FileReader
 from replica.datasets.content.manifest import PATH
+from replica.datasets.content.table import Table
 from replica.datasets.exploration.sample_table import DIGEST, SampleTable, cell_text
 
 SAMPLES: Final = 24
 COLUMNS_MAX: Final = 60
+TABLE_BYTES_MAX: Final = 64 << 20
+"""How much of a table's files is read. The first rows may be in a large row group, or a split's far into the table."""
 IMAGE_BYTES_MAX: Final = 4 << 20
 PAGE_IMAGE_BYTES_MAX: Final = 16 << 20
 """Images are part of the page, so that the manifest is read once and they are verified like any read."""
@@ -63,8 +70,41 @@ class _Images:
         return kind and f"data:image/{kind};base64,{base64.b64encode(content).decode()}"
 
 
+class _LimitReached(ContentError):
+    """A read would exceed `TABLE_BYTES_MAX`."""
+
+
+class _LimitedFiles:
+    """Opens a version's files, from which `TABLE_BYTES_MAX` can be read in total."""
+
+    def __init__(self, data: Data) -> None:
+        self._data, self._free = data, TABLE_BYTES_MAX
+
+    def open(self, file: File) -> FileReader:
+        return _LimitedReader(self._data._base._fileset.fetcher(file), self)
+
+    def spend(self, size: int) -> None:
+        self._free -= size
+        if self._free < 0:
+            raise _LimitReached(
+                f"the first rows of {self._data.name} take more than {TABLE_BYTES_MAX >> 20} MiB to read: "
+                "open it in Python"
+            )
+
+
+class _LimitedReader(FileReader):
+    def __init__(self, fetcher: BlockFetcher, files: _LimitedFiles) -> None:
+        super().__init__(fetcher)
+        self._files = files
+
+    def read(self, size: int | None = -1, /) -> bytes:
+        rest = max(self.size() - self.tell(), 0)
+        self._files.spend(rest if size is None or size < 0 else min(size, rest))
+        return super().read(size)
+
+
 def preview(data: Data) -> Preview:
-    """Read some samples."""
+    """Read some samples. Raises `ContentError`."""
     samples, images = SampleTable(data), _Images()
     names = [name for name in samples.schema.names if name != DIGEST]
     shown, rows = names[:COLUMNS_MAX], []
@@ -76,12 +116,20 @@ def preview(data: Data) -> Preview:
                     cells[shown.index(PATH)] = Cell(file.name, images.encode(content.read()))
             rows.append(cells)
         return Preview(shown, len(names), rows, is_gallery=any(cells[0].image for cells in rows))
-    for batch in samples.batches(shown):
-        numbers = range(min(len(batch), SAMPLES - len(rows)))
-        rows += [[_cell(column, images) for column in batch.slice(each, 1).columns] for each in numbers]
-        if len(rows) == SAMPLES:
-            break
+    try:
+        for row in islice(_rows(data, shown), SAMPLES):
+            rows.append([_cell(column, images) for column in row.columns])  # noqa: PERF401 - kept at the limit
+    except _LimitReached:
+        if not rows:
+            raise
     return Preview(shown, len(names), rows, is_gallery=False)
+
+
+def _rows(data: Data, columns: list[str]) -> Iterator[Any]:
+    """Yield the rows of all splits as batches of one."""
+    table = Table(data._base._table_manifest, _LimitedFiles(data).open)
+    for section in data._sections():
+        yield from section._scan(table, columns, None, 1)
 
 
 def _cell(column: Any, images: _Images) -> Cell:

@@ -78,6 +78,28 @@ async def test_a_prefix_reaches_only_its_own_artifacts(site, tmp_path):
     assert (await site.bob.get(f"/files/{run.id}", params={"path": "weights"})).text == "content"
 
 
+async def test_the_data_page_shows_a_prefix_only_its_own_data(site, tmp_path, monkeypatch):
+    monkeypatch.setenv("SYNOD_DATA_CACHE", str(tmp_path / "cache"))
+    anns, bobs = (AsyncMetadata(site.admin, prefix=prefix) for prefix in ("a/", "b/"))
+
+    async def publish(md, name, path):
+        return await md.publish(await md.draft("dataset", name, data=path, copy=False))
+
+    async def page(client, version, **parameters):
+        return (await client.get(f"/artifacts/{version.id}/data", params=parameters)).raise_for_status().text
+
+    paths = {}
+    for name, client, token in (("ann", site.ann, ANN), ("bob", site.bob, BOB)):
+        paths[name] = (site.root / await upload_to_new_run(client, token)).with_name("t.csv")
+        paths[name].write_text(f"id,text\n1,private to {name}\n")
+    own, pointer = await publish(anns, "t", paths["ann"]), await publish(anns, "pointer", paths["bob"])
+    assert "private to ann" in await page(site.ann, own)
+    assert "private to bob" in await page(site.bob, await publish(bobs, "t", paths["bob"]))  # now it is cached
+    texts = [await page(site.ann, each) for each in (pointer, await anns.package("p", [pointer]))]
+    texts.append(await page(site.ann, own, **{"with": pointer.name}))
+    assert all("outside the locations" in text and "private to bob" not in text for text in texts)
+
+
 async def test_in_a_shared_root_knowing_a_directory_gives_no_access(site):
     earlier = await upload_to_new_run(site.ann, ROOT)  # only ann's own metadata says that it is hers
     async with console_client(site.address, site.root, prefix="a/", shared_artifacts=True) as client:

@@ -2,7 +2,10 @@
 
 import base64
 
+import pyarrow as pa
+import pyarrow.parquet as pq
 import pytest
+from pyarrow import csv, feather
 
 PNG = b"\x89PNG not really"
 
@@ -67,3 +70,19 @@ async def test_a_package_with_large_annotations_is_not_read(console, monkeypatch
     assert "<td>joined</td>" in await page(console, package)
     monkeypatch.setattr("replica.console.pages.data.COMPUTED_BYTES_MAX", 10)
     assert "too large to read here" in await page(console, package)
+
+
+@pytest.mark.parametrize("suffix", ["parquet", "arrow", "csv"])
+async def test_a_preview_reads_a_limited_number_of_bytes(console, tmp_path, monkeypatch, suffix):
+    write = {"parquet": pq.write_table, "arrow": feather.write_feather, "csv": csv.write_csv}[suffix]
+    for part, count in enumerate((1, 5000)):
+        (tmp_path / "t").mkdir(exist_ok=True)
+        write(pa.table({"n": [f"part{part}row{n}" for n in range(count)]}), tmp_path / f"t/{part}.{suffix}")
+    both = await publish(console, data=tmp_path / "t", copy=True)
+    large = await publish(console, data=tmp_path / f"t/1.{suffix}", copy=True)
+    assert "<td>part1row22</td>" in await page(console, both)
+    monkeypatch.setattr("replica.console.data_previews.TABLE_BYTES_MAX", 5000)
+    monkeypatch.setattr("replica.console.pages.data.COMPUTED_BYTES_MAX", 0)
+    text = await page(console, both)
+    assert ("<td>part0row0</td>" in text, "<td>part1row22</td>" in text) == (True, False)
+    assert "to read: open it in Python" in await page(console, large)
