@@ -67,6 +67,7 @@ class PingTableError(ValueError):
 class _Line(NamedTuple):
     number: int
     cells: list[str]
+    has_arrow: bool = False
 
 
 class _Ping(NamedTuple):
@@ -97,7 +98,7 @@ def parse_pings(text: str) -> tuple[tuple[str, ...], dict[tuple[str, str], float
         if 2 * sum(separator in line.strip(" ") for _, line in lines[-2 * TITLE_LINES_MAX :]) < min(len(lines), 2):
             continue
         try:
-            table = _read([_Line(number, _split(line, separator)) for number, line in lines])
+            table = _read([_Line(number, _split(line, separator), bool(_ARROW.search(line))) for number, line in lines])
         except PingTableError as error:
             errors.append(error)
         else:
@@ -125,7 +126,7 @@ def _read(lines: Sequence[_Line]) -> _Table:
     if not lines:
         raise PingTableError("it is empty")
     while all(len(line.cells) > 1 and not line.cells[0] for line in lines):  # a spreadsheet's empty first column
-        lines = [_Line(line.number, line.cells[1:]) for line in lines]
+        lines = [line._replace(cells=line.cells[1:]) for line in lines]
     for index, line in enumerate(lines[:TITLE_LINES_MAX]):
         if columns := _named_columns(line.cells):
             return _read_rows(lines[index + 1 :], line.cells, columns, _titles(lines[:index]))
@@ -164,14 +165,20 @@ def _named_columns(header: Sequence[str]) -> tuple[int, int, int] | None:
 
 
 def _read_plain_rows(lines: Sequence[_Line]) -> _Table:
-    """Read rows of three cells. Leading lines that name none of the later sites are titles."""
+    """Read rows of three cells. Leading lines are titles if they name none of the later sites, and are unlike rows."""
     first = 0
     while first < min(TITLE_LINES_MAX, len(lines) - 1):
         later = {cell for line in lines[first + 1 :] for cell in line.cells[:2]}
         if len(lines[first].cells) in {2, 3} and later.intersection(lines[first].cells[:2]):
             break
-        if len(lines[first].cells) == 3 and first and _TIME.fullmatch(lines[first].cells[2]):
-            break
+        if len(lines[first].cells) == 3 and _is_value(lines[first].cells[2]) and all(lines[first].cells):
+            if first or lines[first].has_arrow:
+                break
+            if not lines[-1].has_arrow:
+                raise PingTableError(
+                    f"line {lines[first].number} may be a title or a ping, but {' and '.join(lines[first].cells[:2])} "
+                    "appear in no other line; add their missing pairs, or start a title with #"
+                )
         first += 1
     for line in lines[first:]:
         if len(line.cells) != 3:

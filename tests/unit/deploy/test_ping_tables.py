@@ -91,6 +91,10 @@ def test_sites_may_have_any_name(load, text, names):
     ("text", "message"),
     [
         ("a b 1\nc d 2\nb c 3\n", "a.c, a.d, b.d are missing"),
+        ("x,y,5\na,b,1\na,c,2\nb,c,3\n", "line 1 may be a title or a ping, but x and y"),
+        ("x y timeout\na b 1\n", "line 1 may be a title or a ping"),
+        ("Pings\nx y -\na b 1\n", "x.y, x.a"),
+        ("x -> y 5\na -> b 1\n", "x.a, x.b, y.a, y.b are missing"),
         (",a,b,c\na,,1,timeout\nb,,,2\n", "a.c is missing"),
         ("a,b,1O\na,c,2\nb,c,3\nb,a,4\n", "line 1: '1O' is not a time"),
         ("a,b,-1\n", "'-1' is not a time"),
