@@ -7,9 +7,9 @@ target's cells came from the source, one of them in a row ``x`` is wrong with th
     s * P(x | source) / P(x | target)
 
 The ratio comes from a classifier that tells the source's rows from the target's by their other columns. The share is
-inferred from the target's labelled cells, with a prior from the column's error rate and the counts of both values. The
-pair may also be a random swap, whose target follows the column's distribution; all pairs of a table share the
-evidence for which kind of error it has.
+inferred from the target's labelled cells, and from how far its count exceeds those of the column's other values, with a
+prior from the column's error rate. The pair may also be a random swap, whose target follows the column's distribution;
+all pairs of a table share the evidence for which kind of error it has.
 """
 
 from __future__ import annotations
@@ -42,14 +42,16 @@ RATE_SPREAD: Final = 0.5
 """The standard deviation of the logarithm of a pair's rate around its column's."""
 VAGUE: Final = 0.1
 """The prior probability that a pair's rate is unrelated to its column's."""
+SEPARABLE: Final = 0.1
+"""The largest prior odds that all of a target's rows that resemble the source are wrong, whatever the column's rate."""
 SYSTEMATIC: Final = np.array([0.03, 0.85, 0.99])
 KINDS: Final = np.array([0.5, 0.25, 0.25])
 """The share of systematic pairs in a table with swaps, with both kinds, and with recodings; and their priors."""
 POPULAR: Final = 0.4
 """The share of recodings that prefer frequent targets as a swap does, such as those to a default value."""
 CERTAINTY_MAX: Final = 0.98
-RECALL_ODDS: Final = 2.0
-"""A factor on the odds. Unlabelled pairs are missed, and at such a recall F1 is highest at a threshold of 1/3."""
+THRESHOLD_MIN: Final = 0.2
+"""A less probable substitution is never flagged, however many errors the labels suggest elsewhere."""
 
 ROWS_MIN: Final = 40
 """With fewer rows of both values, the other columns are not used."""
@@ -101,13 +103,18 @@ class Substitutions:
 
     def apply(self, predictions: Predictions) -> None:
         """Raise the cells of each target to the probability of its substitution, and suggest its source."""
+        if not self._found:
+            return
         added = np.zeros_like(predictions.probabilities)
         for each, confidence in zip(self._found, self._confidences, strict=True):
             added[each.column, each.rows] += confidence * each.probabilities
             codes = np.full(self._table.rows, -1)
             codes[each.rows[confidence * each.probabilities > 0.25]] = each.source
             predictions.suggest(each.column, codes)
-        added = np.minimum(RECALL_ODDS * added / (1 + (RECALL_ODDS - 1) * added), CERTAINTY_MAX)
+        # Pairs without a label are missed, so the best threshold is below the detector's 0.5. Move it there.
+        threshold = _best_threshold(np.maximum(predictions.probabilities, added), float(self._labels.wrong.mean()))
+        odds = (1 - threshold) / threshold
+        added = np.minimum(odds * added / (1 + (odds - 1) * added), CERTAINTY_MAX)
         predictions.probabilities = np.maximum(predictions.probabilities, added)
 
     def _pair(self, row: int, place: int, wrong: bool, right: str | None) -> tuple[int, int, int] | None:
@@ -137,6 +144,8 @@ class Substitutions:
         sizes, times = np.unique(others[others > 1], return_counts=True)
         feasible = _share_prior(rate * column.counts[source] / sizes).sum(axis=1) @ times
         choice = np.log(POPULAR + (1 - POPULAR) * prior.sum() / feasible / (column.counts[target] / others.sum()))
+        # The better the rows tell both values apart, the likelier it is that only errors make them overlap.
+        prior[-1] += SEPARABLE * (1 - share_max) * prior.sum()
 
         known = np.flatnonzero((labels.columns == place) & (column.codes[labels.rows] == target))
         hits = np.array([self._pairs[each] == pair for each in known])
@@ -145,6 +154,8 @@ class Substitutions:
             np.outer([*shares, swapped], ratios[np.searchsorted(rows, labels.rows[known])]), 1e-4, CERTAINTY_MAX
         )
         fits = np.log(np.where(hits, chances, 1 - chances)).sum(axis=1)
+        correct_counts = column.counts[target] * (1 - np.array([*shares, swapped]))
+        fits += _count_likelihoods(correct_counts, np.delete(column.counts, [source, target]))
         # The first label of the pair is why it is examined, and was counted as the choice of its target.
         first = chances[:, hits.argmax()]
         joint = np.log(prior / (prior @ first[:-1])) + fits[:-1]
@@ -172,6 +183,32 @@ class Substitutions:
         # If no correct row of the target resembles the source, the ratio is 1 / share in all rows that do.
         typical = float(np.median(scores[: len(sources)]))
         return np.exp(np.minimum(scores[len(sources) :], max(typical, 0))), float(np.exp(-max(typical, 0)))
+
+
+def _best_threshold(probabilities: Floats, error_rate: float) -> float:
+    """Return the threshold with the highest expected F1, which is half of that F1.
+
+    A further cell raises ``2 * hits / (flagged + errors)`` exactly if its probability exceeds half of that ratio.
+    """
+    errors = max(float(probabilities.sum()), error_rate * probabilities.size)
+    hits = np.cumsum(np.sort(probabilities[probabilities > THRESHOLD_MIN])[::-1])
+    return float((hits / (np.arange(1, len(hits) + 1) + errors)).max(initial=THRESHOLD_MIN))
+
+
+def _count_likelihoods(candidates: Floats, others: Ints) -> Floats:
+    """Return the log likelihood, up to a constant, of each candidate for the number of a value's correct cells.
+
+    With equal probability the value is about as frequent as some of its column's ``others`` (a kernel density of their
+    logarithms, with Silverman's bandwidth and Poisson noise), or unrelated to them (log-uniform).
+    """
+    if len(others) < 2:
+        return np.zeros(len(candidates))
+    logs = np.log1p(others)
+    spread = min(logs.std(), np.subtract(*np.percentile(logs, [75, 25])) / 1.34)
+    widths = np.sqrt((0.9 * spread * len(logs) ** -0.2) ** 2 + 1 / (candidates + 1))[:, None]
+    distinct, times = np.unique(logs, return_counts=True)
+    kernels = np.exp(-0.5 * ((np.log1p(candidates)[:, None] - distinct) / widths) ** 2) / (widths * np.sqrt(2 * np.pi))
+    return np.asarray(np.log1p(kernels @ times / len(logs) * np.log(others.sum() + candidates.max())))
 
 
 def _share_prior(expected: Floats) -> Floats:

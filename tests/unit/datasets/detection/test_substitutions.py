@@ -17,26 +17,34 @@ def by_counting(table, labels):
     flagged = np.zeros((table.rows, len(table.columns)), bool)
     for row, place, wrong, right in labels.cells():
         column = table.columns[place]
-        if (
-            wrong
-            and labels.wrong.mean() * column.counts[column.values.index(right)] > column.counts[column.codes[row]] / 2
-        ):
+        sources = column.counts[column.values.index(right)] if right in column.values else 0
+        if wrong and labels.wrong.mean() * sources > column.counts[column.codes[row]] / 2:
             flagged[:, place] |= column.codes == column.codes[row]
     return flagged
 
 
 @pytest.mark.heavy
+@pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.slow) for n in range(1, 10))])
 @pytest.mark.parametrize("generate", [codes, survey])
-def test_detection_keeps_up_with_counting_the_labelled_substitutions(generate):
-    dirty, clean = generate(1500)
+def test_detection_keeps_up_with_counting_the_labelled_substitutions(generate, seed):
+    dirty, clean = generate(1500, seed)
     (right, wrong), detector, gains = ground_truth(dirty, clean), Detector(dirty), []
     for draw in range(8):
         labelled, scored = np.split(np.random.default_rng(draw).permutation(dirty.rows), [(15, 30, 50, 75)[draw % 4]])
         labels = labels_of(dirty, right, labelled)
         found, counted = detector.detect(labels).wrong, by_counting(dirty, labels)
         gains.append(accuracy(found[scored], wrong[scored])[0] - accuracy(counted[scored], wrong[scored])[0])
-    # With independent columns and one rate, as in `codes`, counting is close to the best possible.
-    assert np.mean(gains) >= (-0.01 if generate is codes else 0)
+    assert np.mean(gains) >= 0
+
+
+@pytest.mark.parametrize(("usual_count", "is_flagged"), [(40, True), (100, False)])
+def test_a_target_that_outnumbers_the_other_values_is_suspected(usual_count, is_flagged):
+    table = Table.of({"code": ["source"] * 1000 + ["target"] * 100 + list("abcdefghij") * usual_count})
+    corrections = {row: {"code": table.value(row, 0)} for row in (*range(20), 1001, *range(1100, 1110))}
+    corrections[1000] = {"code": "source"}
+    predictions = Predictions(table, np.zeros((1, table.rows)))
+    Substitutions(table, Labels.of(table, corrections)).apply(predictions)
+    assert (predictions.probabilities[0, 1050] > 0.5) == is_flagged
 
 
 def test_the_other_columns_tell_recoded_cells_from_correct_ones():
@@ -47,6 +55,16 @@ def test_the_other_columns_tell_recoded_cells_from_correct_ones():
     Substitutions(table, Labels.of(table, corrections)).apply(predictions)
     assert np.flatnonzero(predictions.probabilities[0] > 0.5).tolist() == list(range(170, 200))
     assert predictions.values(0)[predictions.suggested[0][199]] == "nurse"
+
+
+def test_one_label_is_enough_if_another_column_separates_the_two_values():
+    degrees = ["master"] * 140 + ["doctor"] * 260 + ["none"] * 1600
+    table = Table.of({"degree": degrees, "years": [17] * 200 + [21] * 200 + [9] * 1600})
+    corrections = {row: {"degree": degrees[row]} for row in (0, 1, *range(200, 210), *range(400, 490))}
+    corrections[140] = {"degree": "master"}
+    predictions = Predictions(table, np.zeros((2, table.rows)))
+    Substitutions(table, Labels.of(table, corrections)).apply(predictions)
+    assert np.flatnonzero(predictions.probabilities[0] > 0.5).tolist() == list(range(140, 200))
 
 
 def test_a_detector_has_the_state_that_a_pickle_of_0_4_restores():
