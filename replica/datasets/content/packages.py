@@ -111,20 +111,23 @@ def check_row_matches(joins: list[JoinedTable], rows: Table) -> None:
     A filtered scan may have skipped the rows that a part names, so its key is then read up to the first match.
     """
     for each in joins:
-        if each.has_matched:
-            continue
-        example = None
-        for batch in rows.batches(list(each.key)):
-            each.find(batch)
-            if each.has_matched:
-                break
-            example = batch.slice(0, 1) if example is None and len(batch) else example
-        if not each.has_matched and example is not None:
+        if not each.has_matched and (example := _unmatched_row(each, rows)) is not None:
             given, expected = _first_key(each, each.unmatched(example)), _first_key(each, example)
             reason = f"it names {given}, and none of the rows, such as {expected}"
             if each.is_split:
                 raise _refusal(each.label, reason)
             warn_about(each.label, reason)
+
+
+def _unmatched_row(joined: JoinedTable, rows: Table) -> Any:
+    """Return the key of one of the table's rows if the part names none of them, and otherwise None."""
+    example = None
+    for batch in rows.batches(list(joined.key)):
+        if joined.find(batch).null_count < len(batch):
+            return None
+        if example is None and len(batch):
+            example = batch.slice(0, 1)
+    return example
 
 
 def require_named(joins: list[JoinedTable], batch: Any) -> None:
