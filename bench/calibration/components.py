@@ -8,6 +8,7 @@ Every constant of `Calibration` comes from a component that runs in isolation:
   same with every process syncing a log first (`bench.micro.micro_round`); and a log alone.
 - *client, served, synced*: latency and CPU time of one client and a single replica (protocol ``null``), with and
   without fsync, with single operations, with large batches and with batching off.
+- *wake*: what that replica's latency gains beyond the link's delay if its client is in another region.
 - *state machine*: applying batches to LMDB, including state commits (`bench.micro.micro_kv`).
 - *log*: unsynced log commits of few and of many operations (`bench.micro.micro_log`).
 - *steps*: a protocol step with cold caches, and each further command and operation in it (`protocol_steps`).
@@ -36,12 +37,13 @@ from typing import Any, Final, TypeVar
 
 import numpy as np
 import psutil
+from msgspec.structs import replace
 from scipy.optimize import nnls
 
 from bench.calibration.protocol_steps import measure_steps
 from bench.load import event_loop
 from bench.micro import micro_kv, micro_log, micro_round, micro_transport
-from bench.model.calibration import Calibration, RoundCosts, StepCosts
+from bench.model.calibration import SLOW_LINK_MS, Calibration, RoundCosts, StepCosts
 from bench.model.calibration_files import combine, describe_machine
 from bench.model.errors import ModelError
 from bench.model.synod_model import BATCH_OPERATIONS_MAX, ITERATIONS_PER_ROUND
@@ -196,12 +198,14 @@ def _measure_transport(seconds: float) -> dict[str, float]:
 # ----------------------------------------------------------------------------------------------------- other components
 
 
-def _single_replica_suite(load_: Load, *experiments: tuple[str, Sequence[int], Mapping[str, Any]]) -> Suite:
+def _single_replica_suite(
+    load_: Load, *experiments: tuple[str, Sequence[int], Mapping[str, Any]], protocol: str = "null"
+) -> Suite:
     """Return a write-only suite for one replica, in which each experiment sweeps the operations in flight."""
     return Suite(
         name="serving",
         repetitions=1,
-        targets=[TargetEntry(target="synod", protocol="null")],
+        targets=[TargetEntry(target="synod", protocol=protocol)],
         experiments=[
             Experiment(
                 name=name,
@@ -276,6 +280,19 @@ def _measure_serving(seconds: float, directory: Path) -> dict[str, float]:
         alone = result[f"{name}_frame_us"] + UNBATCHED * result[f"{name}_operation_us"]
         result[f"{constant}_command_us"] = max(0.0, (whole - alone) / (UNBATCHED - 1))
     return result
+
+
+def _measure_wake_us(seconds: float, directory: Path) -> float:
+    """Return the time that a slow link adds to each of the two messages of a single write, beyond its delay."""
+    (pings := directory / "slow-link.csv").write_text(f"near,far,{SLOW_LINK_MS}\n", encoding="utf-8")
+    load_ = Load(seconds=max(0.3, seconds), warm_up_s=0.3, cool_down_s=0.05, clients={"far": 1.0})
+    far = _single_replica_suite(load_, ("wake", (1,), {"topology": str(pings)}), protocol="multipaxos")
+    near = _single_replica_suite(replace(load_, clients={}), ("wake", (1,), {}), protocol="multipaxos")
+    far_ms, near_ms = (
+        _run_concurrently(each, [directory / name])[0]["wake", 1].summary.mean_ms
+        for name, each in (("far", far), ("near", near))
+    )
+    return max(0.0, far_ms - SLOW_LINK_MS - near_ms) * 1e3 / 2
 
 
 def _measure_contention(seconds: float, directory: Path, *, pairs: int) -> dict[str, float]:
@@ -429,6 +446,8 @@ def measure_pass(
         result["sync_us"] = result["synced_rounds"]["1"].answered_us[0]
         report("a single replica and its client")
         result |= _measure_serving(seconds, Path(name))
+        report("a client in another region")
+        result["wake_us"] = _measure_wake_us(seconds, Path(name))
         report("the state machine")
         result |= _measure_state_machine(puts, Path(name))
         report("log commits")

@@ -9,9 +9,12 @@ import msgspec
 
 from .errors import ModelError
 
-__all__ = ["FORMAT", "Calibration", "RoundCosts", "StepCosts"]
+__all__ = ["FORMAT", "SLOW_LINK_MS", "Calibration", "RoundCosts", "StepCosts"]
 
 FORMAT: Final = 3
+
+SLOW_LINK_MS: Final = 10.0
+"""The round trip at which `Calibration.wake_us` is measured."""
 
 
 class StepCosts(msgspec.Struct, frozen=True, kw_only=True):
@@ -108,6 +111,8 @@ class Calibration(msgspec.Struct, frozen=True, kw_only=True):
     busy_frame_us: float = 0.0
     busy_operation_us: float = 0.0
     """CPU time of client and replica together when the cores are oversubscribed; 0 if no different."""
+    wake_us: float = 0.0
+    """Added time per message when it crosses an emulated link of `SLOW_LINK_MS`, and so finds its receiver asleep."""
     steps: Mapping[str, StepCosts] = {}
     """By ``protocol/replicas``."""
 
@@ -119,6 +124,10 @@ class Calibration(msgspec.Struct, frozen=True, kw_only=True):
         alone += operations * (self.client_operation_us + self.node_operation_us)
         busy = self.busy_frame_us + operations * self.busy_operation_us
         return max(1.0, busy / alone)
+
+    def wake_ms(self, round_trip_ms: float) -> float:
+        """Return the added time per message in a network whose longest round trip is ``round_trip_ms``."""
+        return self.wake_us / 1e3 * min(1.0, round_trip_ms / SLOW_LINK_MS)
 
     def round_of(self, replicas: int, answers: int, operations: float, *, synced: bool) -> tuple[float, float, float]:
         """Return the time until ``answers`` replies, the leader's CPU time and one follower's, in µs.

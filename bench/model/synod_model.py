@@ -31,6 +31,9 @@ leader for the votes, and at both again afterwards. ``contention`` is the factor
 processes than cores, from cold caches and shared hyperthreads. Rounds are measured under contention; all other costs
 are multiplied by it.
 
+All those costs are measured back to back. Between regions a process sleeps until a message arrives, and wakes with cold
+caches. For total-order protocols, D includes that time (``wake``) for each message on the critical path.
+
 The model assumes one Python thread per process, and that all processes share ``cores`` and one disk, even across
 emulated regions. Its constants come from `bench.calibration`.
 """
@@ -222,12 +225,14 @@ def _client_shares(deployment: Deployment) -> Mapping[str, float]:
     return deployment.clients or dict.fromkeys(names, 1 / len(names))
 
 
-def _network(deployment: Deployment, rates: Mapping[str, float]) -> list[network_latency.NetworkTime]:
+def _network(
+    constants: Calibration, deployment: Deployment, rates: Mapping[str, float]
+) -> list[network_latency.NetworkTime]:
     """Return the network time in each client region, given the regions' operations per second."""
     if deployment.topology is None:
         return [network_latency.NetworkTime(region="", to_leader_ms=0.0, quorum_ms=0.0)]
     if deployment.protocol in MODELLED:
-        return _total_order_network(deployment, deployment.topology, rates)
+        return _total_order_network(constants, deployment, deployment.topology, rates)
     times = network_latency.network_ms(
         deployment.protocol,
         deployment.topology,
@@ -244,7 +249,7 @@ def _network(deployment: Deployment, rates: Mapping[str, float]) -> list[network
 
 
 def _total_order_network(
-    deployment: Deployment, topology: Topology, rates: Mapping[str, float]
+    constants: Calibration, deployment: Deployment, topology: Topology, rates: Mapping[str, float]
 ) -> list[network_latency.NetworkTime]:
     placement = network_latency.regions_of(topology, deployment.replicas)
     protocol, q2, writes = deployment.protocol, deployment.q2, errors.share("write_share", deployment.write_share)
@@ -253,7 +258,7 @@ def _total_order_network(
             find_protocol(protocol),
             configuration_of(protocol, placement, {"q2": q2} if q2 and protocol == "fpaxos" else {}),
             topology,
-            overheads=Overheads(),
+            overheads=Overheads(message_ms=constants.wake_ms(max(topology.round_trip_ms.values(), default=0.0))),
             traffic=Traffic(
                 writes={region: rate * writes for region, rate in rates.items()},
                 reads={region: rate * (1 - writes) for region, rate in rates.items()},
@@ -348,13 +353,13 @@ def closed_loop(constants: Calibration, deployment: Deployment, in_flight: float
     def flows_of(times: Sequence[network_latency.NetworkTime]) -> list[_Flow]:
         return [_flow(constants, deployment, time, in_flight * shares[time.region]) for time in times]
 
-    networks = _network(deployment, {})
+    networks = _network(constants, deployment, {})
     regions = [network.region for network in networks]
     counts = [in_flight * shares[region] for region in regions]
     flows = flows_of(networks)
     for _ in range(TRAFFIC_STEPS if deployment.topology else 0):
         rates = _rates(counts, [flow.latency_ms for flow in flows])
-        networks = _network(deployment, dict(zip(regions, rates, strict=True)))
+        networks = _network(constants, deployment, dict(zip(regions, rates, strict=True)))
         flows = flows_of(networks)
     latencies = [flow.latency_ms for flow in flows]
     rates = _rates(counts, latencies)
@@ -418,7 +423,7 @@ def open_loop(constants: Calibration, deployment: Deployment, rate: float) -> Pr
     if rate >= possible:
         raise Saturated(rate, possible)
     rates = {region: rate * share for region, share in _client_shares(deployment).items()}
-    networks = _network(deployment, rates)
+    networks = _network(constants, deployment, rates)
     latencies: list[float] = []
     batches: list[float] = []
     visible: dict[str, float] = {}

@@ -169,6 +169,14 @@ def test_remote_regions_pay_the_round_trip_to_the_leader():
     assert by_region["japan"].latency_ms - by_region["ohio"].latency_ms == pytest.approx(155.5, abs=0.2)
 
 
+@pytest.mark.parametrize(("round_trip_ms", "added_ms"), [(50, 2.0), (1, 0.2)])
+def test_each_message_over_slow_links_wakes_its_receiver(tmp_path, round_trip_ms, added_ms):
+    (pings := tmp_path / "pings.txt").write_text(f"a b {round_trip_ms}\na c {round_trip_ms}\nb c {round_trip_ms}\n")
+    deployment = msgspec.structs.replace(PAXOS, topology=load_topology(str(pings)))
+    awake, asleep = (closed_loop(msgspec.structs.replace(MACHINE, wake_us=us), deployment, 3) for us in (0, 500))
+    assert asleep.latency_ms - awake.latency_ms == pytest.approx(added_ms)  # to the leader, to a follower, and back
+
+
 def test_an_open_loop_beyond_capacity_is_saturated_and_below_it_finite():
     limit = capacity(MACHINE, PAXOS)
     with pytest.raises(Saturated) as refused:
