@@ -7,11 +7,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 import click
+from click.decorators import FC
 
 from replica.cli.connection import open_store
 from replica.cli.exit_status import EXIT_STATUS_HELP, FAILED, exit_on_error, fail
 from replica.cli.local_store import with_local_default
-from replica.cli.md.common import at_option, check_default_prefix, store_options
+from replica.cli.md.common import at_option, check_default_prefix, extra_exit_statuses, store_options
 from replica.extras import MissingExtra, missing_extra
 from replica.output import json_text, printable
 
@@ -28,6 +29,33 @@ _artifacts_option = click.option(
     metavar="DIRECTORY|URL",
     help="This store's artifact root, as given to `synod console`.  [default: SYNOD_ARTIFACTS, or a local directory]",
 )
+
+
+def plan_options(command: FC) -> FC:
+    """Add `--dry-run`, and the options that limit an import or a restore to a part of its source."""
+    options = [
+        click.option("--dry-run", is_flag=True, help="Print what would be added, renamed and skipped; change nothing."),
+        click.option(
+            "--run", "runs", multiple=True, metavar="NAME|ID", help="Only this run and its outputs; repeatable."
+        ),
+        click.option(
+            "--experiment", "experiments", multiple=True, metavar="NAME|ID", help="Only this experiment; repeatable."
+        ),
+        click.option("--model", "models", multiple=True, metavar="NAME", help="Only this model; repeatable."),
+    ]
+    for option in reversed(options):
+        command = option(command)
+    return command
+
+
+def target_connection(connection: dict[str, Any], *, dry_run: bool, create: bool = False) -> dict[str, Any]:
+    """Return how to connect to the target store. For a dry run, an empty one stands in for a new local store."""
+    from replica.metadata.tracking.settings import local_store
+
+    connection = with_local_default(connection, create=create, strict=True)
+    url = connection["endpoints"]
+    is_new = url.startswith("local:") and not (local_store(url) / "data").is_dir()
+    return connection | {"endpoints": "memory:"} if dry_run and is_new else connection
 
 
 @click.command("export", epilog=EXIT_STATUS_HELP)
@@ -99,6 +127,7 @@ def export_command(
     help="The artifact destination of MLflow's server; implies --copy-artifacts.  [default: mlartifacts beside PLACE]",
 )
 @_artifacts_option
+@plan_options
 @store_options
 def import_command(
     *,
@@ -107,6 +136,10 @@ def import_command(
     copy_artifacts: bool,
     artifacts_from: str | None,
     artifacts: str | None,
+    dry_run: bool,
+    runs: tuple[str, ...],
+    experiments: tuple[str, ...],
+    models: tuple[str, ...],
     prefix: str,
     as_json: bool,
     **connection: Any,
@@ -130,6 +163,8 @@ def import_command(
 
     records: Iterator[SourceRecord] | MlflowSource
     try:
+        if source == "mlflow" and (dry_run or runs or experiments or models):
+            raise click.UsageError("--dry-run, --run, --experiment and --model do not apply to mlflow")
         if source == "mlflow":
             records = read_mlflow(
                 _needed(place, "the directory, sqlite:///FILE or postgresql://…"),
@@ -152,9 +187,21 @@ def import_command(
     async def run(store: Any) -> ImportReport:
         metadata = AsyncMetadata(store, prefix=prefix)
         traces = await open_traces(metadata.backend, artifacts) if artifacts else None
-        return await import_records(metadata, records, progress=progress, traces=traces)
+        return await import_records(
+            metadata,
+            records,
+            progress=progress,
+            traces=traces,
+            dry_run=dry_run,
+            runs=runs,
+            experiments=experiments,
+            models=models,
+        )
 
-    with exit_on_error(as_json=as_json), open_store(**with_local_default(connection, strict=True)) as store:
+    with (
+        exit_on_error(as_json=as_json, special=extra_exit_statuses()),
+        open_store(**target_connection(connection, dry_run=dry_run)) as store,
+    ):
         try:
             report = store.call(run)
         except (ValueError, OSError, MissingExtra) as error:
@@ -172,9 +219,12 @@ def print_import_report(report: ImportReport, *, as_json: bool) -> None:
         counts = {"added": report.added, "there": report.there, "left_out": report.left_out}
         counts |= {"updated": report.updated, "removed": report.removed}
         tables = {name: {"imported": each.imported, "left": each.left} for name, each in report.tables.items()}
-        click.echo(json_text({**counts, "renamed": report.renamed, "conflicts": report.conflicts, "tables": tables}))
+        lines = {"renamed": report.renamed, "conflicts": report.conflicts, "planned": report.planned}
+        click.echo(json_text({**counts, **lines, "tables": tables, "dry_run": report.dry_run}))
         return
-    click.echo(f"added: {_counted(report.added)}")
+    for each in report.planned:
+        click.echo(f"new: {printable(each)}")
+    click.echo(f"{'would be added' if report.dry_run else 'added'}: {_counted(report.added)}")
     for label, counted in (("updated", report.updated), ("removed", report.removed), ("there already", report.there)):
         if counted:
             click.echo(f"{label}: {_counted(counted)}")

@@ -12,9 +12,15 @@ import click
 
 from replica.cli.connection import open_store
 from replica.cli.exit_status import EXIT_STATUS_HELP, FAILED, exit_on_error, fail
-from replica.cli.local_store import with_local_default
-from replica.cli.md.common import at_option, check_default_prefix, open_metadata, store_options, to_builtins
-from replica.cli.md.import_export import print_import_report
+from replica.cli.md.common import (
+    at_option,
+    check_default_prefix,
+    extra_exit_statuses,
+    open_metadata,
+    store_options,
+    to_builtins,
+)
+from replica.cli.md.import_export import plan_options, print_import_report, target_connection
 from replica.output import json_text, printable
 
 FAULTS: Final = 1
@@ -126,6 +132,7 @@ def backup(
 @artifacts_option
 @click.option("--snapshot", metavar="NAME", help="By default, the newest.")
 @click.option("--list", "only_list", is_flag=True, help="Print the names of the snapshots, and restore nothing.")
+@plan_options
 @store_options
 def restore(
     *,
@@ -133,33 +140,46 @@ def restore(
     artifacts: str | None,
     snapshot: str | None,
     only_list: bool,
+    dry_run: bool,
+    runs: tuple[str, ...],
+    experiments: tuple[str, ...],
+    models: tuple[str, ...],
     prefix: str,
     as_json: bool,
     **connection: Any,
 ) -> None:
     """Restore the metadata and files that `synod md backup` wrote to SOURCE, into a local store or a cluster.
 
-    It adds what the store and its artifact root lack, so the store may have other runs, and an interrupted restore can
-    be repeated. Without endpoints, and with no cluster at the default ones, it creates the local store.
+    It adds what the store and its artifact root lack, and undoes nothing that was decided there. An interrupted restore
+    can be repeated. Without endpoints, and with no cluster at the default ones, it creates the local store.
     """
     from replica.metadata import Metadata
     from replica.metadata.backup.repository import Repository
     from replica.metadata.tracking.progress import progress_bar
 
-    with _file_access(artifacts), exit_on_error(as_json=as_json):
+    with _file_access(artifacts), exit_on_error(as_json=as_json, special=extra_exit_statuses()):
         repository = Repository(source)
         if only_list and (names := repository.snapshots()):
             _finish(names, names, [], as_json=as_json)
             return
         snapshot = repository.choose(snapshot)  # before a store is created
         with (
-            open_store(**with_local_default(connection, create=True, strict=True)) as store,
+            open_store(**target_connection(connection, dry_run=dry_run, create=True)) as store,
             progress_bar("restoring") as progress,
         ):
-            report = Metadata(store, prefix=prefix).restore(source, snapshot=snapshot, progress=progress)
+            report = Metadata(store, prefix=prefix).restore(
+                source,
+                snapshot=snapshot,
+                progress=progress,
+                dry_run=dry_run,
+                runs=runs,
+                experiments=experiments,
+                models=models,
+            )
     if not as_json:
         print_import_report(report.imported, as_json=False)
-    line = f"snapshot {snapshot}: copied {report.copied_files} of {report.files} files, {report.copied_bytes:,} bytes"
+    verb = "would copy" if dry_run else "copied"
+    line = f"snapshot {snapshot}: {verb} {report.copied_files} of {report.files} files, {report.copied_bytes:,} bytes"
     _finish(report, [line], report.problems, as_json=as_json)
 
 

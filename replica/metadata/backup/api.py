@@ -58,19 +58,31 @@ async def restore(
     artifacts: Location | None = None,
     storage_options: Mapping[str, Any] | None = None,
     progress: Callable[[int, int], None] | None = None,
+    dry_run: bool = False,
+    runs: str | int | Iterable[str | int] = (),
+    experiments: str | int | Iterable[str | int] = (),
+    models: str | Iterable[str] = (),
 ) -> RestoreReport:
     """Add the objects and files of a `backup` that this store and its artifact root lack.
 
     Existing objects are merged as by an import. Repeat the call to continue after an interruption. ``snapshot`` is
     by default the newest, and the other arguments are those of `backup`.
 
+    Args:
+        dry_run: change nothing, and return what would be added, renamed, skipped and in conflict.
+        runs: restore only these, by their names or ids in the backup, with their outputs and child runs.
+        experiments: likewise, with their runs and traces.
+        models: likewise, by name, with their versions.
+
     Raises:
         ContentError: the backup's metadata is missing or damaged, or the root cannot be written. Nothing was added.
+        NotFound: the snapshot has no such run, experiment or model. Nothing was added.
     """
     from replica.metadata.backup.repository import Repository
     from replica.metadata.backup.restoration import SnapshotRestorer
+    from replica.metadata.transfer.selection import Selection
 
     repository = Repository(source, storage_options)
     root = await self.backend.db.artifact_root.direct_root(artifacts and to_root(artifacts), storage_options)
     restorer = SnapshotRestorer(self, repository, to_root(root), storage_options)
-    return await restorer.run(snapshot, progress)
+    return await restorer.run(snapshot, progress, Selection.of(runs, experiments, models), dry_run=dry_run)

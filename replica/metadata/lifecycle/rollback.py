@@ -57,6 +57,11 @@ async def existed_at(backend: Backend, identity: int, time_ms: int) -> bool:
     return tags.get(PREVIOUS_ID_TAG, str(identity)) == str(identity)  # a run that was created again keeps its time
 
 
+def stand_in_id(identity: int | str, created_ms: int) -> str:
+    """Return the external id under which a lost run that had none is created again."""
+    return external_id_for(f"\0{identity}", str(created_ms))
+
+
 class Rebinder:
     """Finds one run in a restored store, and repeats its creation or resumption if the backup lacks it.
 
@@ -93,7 +98,7 @@ class Rebinder:
     def _external_id(self) -> str:
         header = self._header
         own = header.begin and header.begin.external_id
-        return own or external_id_for(f"\0{header.id}", str(header.created_ms))
+        return own or stand_in_id(header.id, header.created_ms)
 
     async def _find(self) -> AnyObject | None:
         backend, header = self._backend, self._header

@@ -430,6 +430,14 @@ class Keys:
         """Maps an object's id in the source of an import to its id here."""
         return self.origins + encode_text(f"{source}:{identity}")
 
+    def provenance(self, identity: int) -> bytes:
+        """What an import knew about an object."""
+        return self.origin("object", str(identity))
+
+    def copies(self, uid: str) -> bytes:
+        """Maps the uid of imported objects to their ids here."""
+        return self.origin("uid", uid)
+
     def upgrade_step(self, name: str) -> bytes:
         """The progress of one step of the upgrade to layout 3."""
         return self.prefix + b"U/" + encode_text(name)

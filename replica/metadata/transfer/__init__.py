@@ -3,9 +3,11 @@
 Every source but MLflow (`from_mlflow`) is read as a stream of the same `records`: types, objects, edges, assets,
 aliases, metric points and traces. One `importer` writes them to a store. Every import has these guarantees:
 
-- *Idempotent.* Each imported object commits together with its source id, so a repeated import skips it.
+- *Planned.* The whole source is read, and each object's fate decided (`planner`), before anything is written.
+- *Idempotent.* Each imported object commits together with its uid (`provenance`), so a repeated import skips it.
 - *Resumable.* Repeating an interrupted import continues it.
 - *Merging.* An object that both stores have is imported once. A conflict is reported and stops nothing (`conflicts`).
+- *Additive.* It undoes no decision in the store (`points`, `edges`, `promotions`).
 - *Reported.* The result counts what was added, already present and left out, with the reasons.
 
 An export shows one revision. Ids belong to a store and change on import; everything else is preserved.

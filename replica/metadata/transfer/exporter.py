@@ -17,6 +17,7 @@ from replica.metadata.storage.holds import hold_revisions
 from replica.metadata.storage.keys import KIND_AT_SOURCE, NONCE_BIT, trailing_id
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.traces.store import TraceStore, open_traces
+from replica.metadata.transfer.provenance import read_provenance
 from replica.metadata.transfer.records import (
     VERSION,
     VERSION_WITHOUT_TRACES,
@@ -138,19 +139,23 @@ async def _objects(metadata: AsyncMetadata, ids: Sequence[int], revision: int) -
     """Yield the objects, each asset before its first version."""
     assets = {each.id: each for each in await metadata.assets(at=revision)}
     exported = set()
+    origin = await origin_of(metadata, revision) if ids else ""
     for batch in batched(ids, OBJECTS_AT_ONCE):
-        objects, tags = await asyncio.gather(metadata.objects_at(batch, revision), metadata.tags_at(batch, revision))
-        owners = [
-            each.id for each in objects if isinstance(each, Execution) or (each and each.type == LOGGED_MODEL_TYPE)
-        ]
-        params = await read_params(metadata.backend.db, owners, revision)
+        stored, tags = await asyncio.gather(metadata.objects_at(batch, revision), metadata.tags_at(batch, revision))
+        objects = [found for found in stored if found is not None]
+        assert len(objects) == len(batch), "they were found at this revision"
+        owners = [each.id for each in objects if isinstance(each, Execution) or each.type == LOGGED_MODEL_TYPE]
+        params, provenance = await asyncio.gather(
+            read_params(metadata.backend.db, owners, revision),
+            read_provenance(metadata.backend, origin, objects, revision),
+        )
         for found in objects:
-            assert found is not None, "it was found at this revision"
             asset = assets.get(found.asset) if isinstance(found, Artifact) else None
             if asset is not None and asset.id not in exported:
                 exported.add(asset.id)
                 yield AssetRecord(kind=asset.kind, name=asset.name)
-            yield _object(found, "" if asset is None else asset.name, tags[found.id], params.get(found.id, {}))
+            record = _object(found, "" if asset is None else asset.name, tags[found.id], params.get(found.id, {}))
+            yield msgspec.structs.replace(record, uid=provenance[found.id].uid, attempts=provenance[found.id].attempts)
 
 
 async def _edges(metadata: AsyncMetadata, ids: Sequence[int], revision: int) -> AsyncIterator[Record]:

@@ -22,7 +22,7 @@ _decoder = msgspec.json.Decoder(Record)
 
 
 class TransferFileError(ValueError):
-    """A file cannot be read as metadata. The records before the error may have been imported."""
+    """A file cannot be read as metadata. An import of an export has then written nothing."""
 
 
 @contextmanager

@@ -7,7 +7,7 @@ escaped as in ``{"$number": "NaN"}``.
 from __future__ import annotations
 
 import math
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
@@ -58,6 +58,15 @@ class AssetRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True,
     name: str
 
 
+class RunAttempt(NamedTuple):
+    """One start of a run."""
+
+    key: str
+    step: int | None
+    """The step from which it replaced the run's points; None for the attempt that created the run."""
+    time_ms: int
+
+
 class ObjectRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag_field="record", tag="object"):
     """An artifact, an execution or a context."""
 
@@ -79,6 +88,9 @@ class ObjectRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     version: str = ""
     tags: dict[str, str] = {}
     params: dict[str, Any] = {}
+    uid: str = ""
+    """The same in every copy of the object; see `provenance`. Exports of earlier releases have none."""
+    attempts: list[RunAttempt] = []
 
 
 class EdgeRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag_field="record", tag="edge"):

@@ -22,7 +22,7 @@ class ImportReport(msgspec.Struct, kw_only=True):
     there: Counter[str] = msgspec.field(default_factory=Counter)
     """What was already present, from an earlier import or because the records came from this store."""
     left_out: Counter[str] = msgspec.field(default_factory=Counter)
-    """What has no counterpart in this store, by reason."""
+    """What has no counterpart in this store, or would undo a decision here, by reason."""
     renamed: list[str] = []
     """What has another name, id or number here, because its own was taken."""
     conflicts: list[str] = []
@@ -32,3 +32,7 @@ class ImportReport(msgspec.Struct, kw_only=True):
     updated: Counter[str] = msgspec.field(default_factory=Counter)
     removed: Counter[str] = msgspec.field(default_factory=Counter)
     """What a repeated import from MLflow changed and deleted, because MLflow had."""
+    dry_run: bool = False
+    """Nothing was written: the report says what an import would do."""
+    planned: list[str] = []
+    """For a dry run, the objects that would be added."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from typing import Final
@@ -14,12 +14,12 @@ import msgspec
 from replica.datasets.content.errors import ContentError
 from replica.metadata.batching import map_concurrently
 from replica.metadata.errors import InvalidValue
-from replica.metadata.identifiers import padded_native_id
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.traces import model
 from replica.metadata.traces.model import SOURCE_RUN, Span, Trace, TraceInfo
 from replica.metadata.traces.store import TraceStore, split_by_size
 from replica.metadata.transfer.files import TransferFileError
+from replica.metadata.transfer.plan import ImportPlan
 from replica.metadata.transfer.records import LeftOut, TraceRecord
 from replica.metadata.transfer.report import ImportReport
 
@@ -72,8 +72,8 @@ async def _read_payload(traces: TraceStore, record: model.TraceRecord) -> tuple[
 class TraceLoader:
     """Imports the traces of an export. One that is here keeps its summary, and gets back the files that it has lost."""
 
-    def __init__(self, traces: TraceStore, ids: Mapping[str, int], report: ImportReport) -> None:
-        self._traces, self._ids, self._report = traces, ids, report
+    def __init__(self, traces: TraceStore, plan: ImportPlan, report: ImportReport) -> None:
+        self._traces, self._plan, self._report = traces, plan, report
         self._parts: list[str] = []
 
     async def load(self, batch: Sequence[TraceRecord]) -> None:
@@ -84,21 +84,24 @@ class TraceLoader:
             if not record.info:
                 continue
             trace = self._assemble(record)
-            if record.experiment in self._ids:
-                complete.append((self._ids[record.experiment], trace))
+            if (decision := self._plan.decisions.get(record.experiment)) is not None:
+                complete.append((decision.id, trace))
             else:
                 self._report.left_out["traces of what was not brought along"] += 1
         records, _ = await self._traces.table.read([trace.info.trace_id for _, trace in complete])
         known = {record.info.trace_id: record for record in records}
         fresh: dict[int, list[Trace]] = {}
         for experiment, trace in complete:
-            if trace.info.trace_id in known:
-                await self._repair(known[trace.info.trace_id], trace)
-            else:
+            if (here := known.get(trace.info.trace_id)) is None:
                 fresh.setdefault(experiment, []).append(trace)
+            elif here.experiment != experiment and here.info.time_ms != trace.info.time_ms:
+                self._report.conflicts.append(f"another trace has the id {trace.info.trace_id} here, and keeps it")
+            elif not self._report.dry_run:
+                await self._repair(here, trace)
         self._report.there += Counter(traces=len(known))
         for experiment, group in fresh.items():
-            self._report.added["traces"] += await self._traces.write_all(experiment, group)
+            added = len(group) if self._report.dry_run else await self._traces.write_all(experiment, group)
+            self._report.added["traces"] += added
 
     def _assemble(self, record: TraceRecord) -> Trace:
         text, self._parts = "".join(self._parts), []
@@ -106,15 +109,12 @@ class TraceLoader:
             info, payload = msgspec.convert(record.info, TraceInfo), msgspec.json.decode(text, type=_Payload)
         except (msgspec.MsgspecError, RecursionError) as error:
             raise TransferFileError(f"the trace {record.id[:80]!r} is damaged: {error}") from None
-        info.runs = list(map(self._run_id, info.runs))
-        if SOURCE_RUN in info.metadata:
-            info.metadata[SOURCE_RUN] = self._run_id(info.metadata[SOURCE_RUN])
+        run_ids, versions = self._plan.run_ids, self._plan.version_names
+        info.runs = [run_ids.get(run, run) for run in info.runs]
+        if (source_run := info.metadata.get(SOURCE_RUN)) in run_ids:
+            info.metadata[SOURCE_RUN] = run_ids[source_run]
+        info.prompts = [versions.get(prompt, prompt) for prompt in info.prompts]
         return Trace(info, payload.spans, payload.files)
-
-    def _run_id(self, run_id: str) -> str:
-        """Return a run's id here. It changes if it spells a native id."""
-        identity = self._ids.get(str(padded_native_id(run_id)))
-        return run_id if identity is None else f"{identity:032x}"
 
     async def _repair(self, record: model.TraceRecord, trace: Trace) -> None:
         files = self._traces.files

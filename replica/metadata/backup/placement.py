@@ -1,0 +1,166 @@
+"""Where a restore puts the files of each object, and the addresses that the object gets.
+
+The files of new objects go below the target store's own directory, so the store shares none with the original, even in
+the same artifact root. Their paths depend only on the backup and the store, so a repeated restore finds them.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+from msgspec.structs import replace
+
+from replica.datasets.content.listing import check_name
+from replica.datasets.content.manifest import MANIFEST
+from replica.metadata.assets.stored_files import path_in, uri_in
+from replica.metadata.backup.repository import CatalogEntry, SavedFile, Snapshot
+from replica.metadata.identifiers import PROXY, is_external_run_id, padded_native_id
+from replica.metadata.mlflow.models.locations import proxied_path, proxied_uri
+from replica.metadata.mlflow.store import MlflowStore
+from replica.metadata.model import (
+    ARTIFACT_URI,
+    EXPERIMENT,
+    FILE_TYPE,
+    LOGGED_MODEL_TYPE,
+    AnyObject,
+    Artifact,
+    Execution,
+)
+from replica.metadata.relocation import map_custom_uris
+from replica.metadata.storage.file_paths import STORES, FilePath, hash_path, parse_path, to_location, upload_directory
+from replica.metadata.store import AsyncMetadata
+from replica.metadata.transfer.plan import label_of, mlflow_run_id
+from replica.metadata.transfer.records import ObjectRecord
+
+
+class Copy(NamedTuple):
+    """A file that the artifact root must have."""
+
+    file: SavedFile
+    label: str
+    may_replace: bool
+    """The store has this content's digest, so a different file at the path is damaged."""
+
+
+class FilePlacement:
+    """The paths of one restore's files in the root of the store with the id ``store``."""
+
+    def __init__(
+        self, metadata: AsyncMetadata, snapshot: Snapshot, catalog: Mapping[str, CatalogEntry], root: str, store: str
+    ) -> None:
+        self._db, self._mlflow = metadata.backend.db, MlflowStore(metadata, root)
+        self._snapshot, self._catalog, self._root, self._store = snapshot, catalog, root, store
+        self.copies: dict[str, Copy] = {}
+        """By path in the root."""
+        self.registrations: dict[str, Mapping[str, Any]] = {}
+        """The properties of each new URI."""
+        self.conflicts: list[str] = []
+        self._paths: dict[str, str] = {}
+        """The path in the root for each new object, by its id in the backup."""
+        self._run_names: dict[str, str] = {}
+        """The names of the directories of runs that lose their MLflow id, by that id."""
+        self._run_paths: dict[str, str] = {}
+        """The directories of the runs that the store has, by their paths in the backup."""
+
+    def rename_directory(self, run: ObjectRecord, uid: str) -> None:
+        """Name a run's directory after its uid, because another run may have its MLflow id here."""
+        self._run_names[mlflow_run_id(run)] = hash_path(uid).decode()
+
+    async def place(self, record: ObjectRecord, uid: str, here: AnyObject | None) -> None:
+        """Decide where an object's files go. Call it for the runs first."""
+        if (entry := self._catalog.get(record.id)) is None:
+            return
+        keeps_directory = ARTIFACT_URI in record.custom or is_external_run_id(record.external_id or "")
+        if record.kind == "execution" and not keeps_directory:
+            return  # its id names its directory, and changes; its uploads are restored as artifacts
+        if here is None:
+            path = self._paths[record.id] = await self._new_path(record, uid, entry)
+        elif not (path := await self._existing_path(record, here)):
+            return
+        elif record.kind == "execution":
+            self._run_paths[entry.path] = path
+        directory = path if all(file.name for file in entry.files) else path.rpartition("/")[0]
+        has_manifest, group = MANIFEST in record.custom, parse_path(f"/{path}")
+        # MLflow's clients overwrite files, and users those that Synod did not write.
+        is_immutable = group is not None and group.kind != "mlflow"
+        # In MLflow's directories, only the owner registers a file: one without an artifact would look like garbage.
+        registers = here is None and (is_immutable or record.type in {FILE_TYPE, LOGGED_MODEL_TYPE})
+        for file in entry.files:
+            target = check_name(f"{directory}/{file.name}".lstrip("/") if file.name else path)
+            is_known = has_manifest or file.digest == record.digest
+            may_replace = is_known and (is_immutable or (here is not None and record.type == FILE_TYPE))
+            if may_replace or target not in self.copies:
+                self.copies[target] = Copy(file, label_of(record), may_replace)
+            if registers and not has_manifest:
+                self.registrations.setdefault(uri_in(self._root, target), {})
+        if registers and has_manifest:
+            self.registrations[uri_in(self._root, path) + "/" * record.uri.endswith("/")] = record.custom
+
+    async def _new_path(self, record: ObjectRecord, uid: str, entry: CatalogEntry) -> str:
+        group = parse_path(f"/{entry.path}")
+        if group is not None and group.kind == "mlflow":
+            return f"{self._mlflow_directory(record, uid, group)}/{group.inner}".rstrip("/")
+        if group is None:
+            source, inner = f"{entry.path} {[(file.name, file.digest) for file in entry.files]}", entry.path
+        elif group.kind == "upload":
+            source, inner = group.directory, group.inner
+        else:
+            source, inner = group.directory, f"{group.directory.rpartition('/')[2]}/{group.inner}"
+        upload = self._snapshot.origin
+        while True:  # the directory of an earlier restore may have been collected, and is never used again
+            upload = "f-" + hash_path(f"{upload} {source}").decode()
+            path = f"{upload_directory(self._store, 0, upload)}/{inner}".rstrip("/")
+            target = parse_path(f"/{path}")
+            assert target is not None
+            if await self._db.get_key(self._db.keys.condemnation(target.group)) is None:
+                return path
+
+    def _mlflow_directory(self, record: ObjectRecord, uid: str, group: FilePath) -> str:
+        if record.type == FILE_TYPE and (existing := self._run_paths.get(f"{group.root}{group.directory}".lstrip("/"))):
+            return existing
+        name = self._run_names.get(group.name, group.name)
+        if padded_native_id(name) is not None:  # the backup lacks the run, and every store has the same native ids
+            name = hash_path(uid).decode()
+        directory = re.sub(rf"^{STORES}/[^/]+/", "", group.directory).replace(group.name, name)
+        experiment = "" if re.match(r"[0-9]{1,20}/", directory) else "0/"
+        return f"{STORES}/{self._store}/{experiment}{directory}"
+
+    async def _existing_path(self, record: ObjectRecord, here: AnyObject) -> str:
+        """Return where the files of an object that the store has belong, or an empty string to leave them alone."""
+        uri = ""
+        if isinstance(here, Execution):
+            info = await self._mlflow.runs.describe(here, self._db.newest_revision)
+            uri = self._mlflow.locations.to_native(info.artifact_uri)
+        elif isinstance(here, Artifact) and here.digest == record.digest:
+            uri = here.uri
+        path = path_in(self._root, uri)
+        if uri and not path:
+            self.conflicts.append(f"{here.label} is here already, outside the artifact root; {uri} is not restored")
+        return path or ""
+
+    def relocate(self, record: ObjectRecord) -> ObjectRecord:
+        """Return a new object's record with the addresses that its files have here."""
+        location = str(record.custom.get(ARTIFACT_URI)) if record.type == EXPERIMENT else ""
+        is_in_root = bool(location) and path_in(self._snapshot.root, location) is not None
+        if is_in_root or location.startswith(f"{PROXY}{STORES}/"):
+            # Its new runs must not write to the original's directory.
+            return replace(record, custom={name: each for name, each in record.custom.items() if name != ARTIFACT_URI})
+        if (path := self._paths.get(record.id)) is None:
+            return record
+        entry, parent = self._catalog[record.id], path.rpartition("/")[0]
+        if record.kind == "execution":
+            # The default URI has the experiment's id, which changes.
+            return replace(record, custom=record.custom | {ARTIFACT_URI: proxied_uri(path)})
+        moves = {entry.path.rpartition("/")[0]: parent, entry.path: path}
+
+        def move(uri: str) -> str:
+            old = proxied_path(uri) or path_in(entry.root, uri)
+            return proxied_uri(moves[old]) if old and old in moves else uri
+
+        custom, is_directory = map_custom_uris(record.custom, move), record.uri.endswith("/")
+        if isinstance(manifest := custom.get(MANIFEST), dict) and manifest.get("external_uri"):
+            custom[MANIFEST] = manifest | {"external_uri": "" if is_directory else uri_in(self._root, f"{parent}/")}
+        uri = uri_in(self._root, path) + "/" * is_directory
+        return replace(record, uri=to_location(uri) if record.uri.startswith("/") else uri, custom=custom)

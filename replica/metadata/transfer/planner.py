@@ -1,0 +1,127 @@
+"""Makes the plan of an import. It only reads."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from typing import Final
+
+import msgspec
+
+from replica.metadata.assets.renaming import RETIRED
+from replica.metadata.batching import batched
+from replica.metadata.model import REGISTERED_MODEL_TYPE, RESERVED, AnyObject, Artifact, Asset
+from replica.metadata.store import AsyncMetadata
+from replica.metadata.transfer.conflicts import ConflictResolver, suffix_of
+from replica.metadata.transfer.matching import Matcher, Types
+from replica.metadata.transfer.plan import Decision, ImportPlan
+from replica.metadata.transfer.records import ObjectRecord
+from replica.metadata.transfer.report import ImportReport
+from replica.metadata.transfer.selection import Scope
+from replica.metadata.transfer.staging import StagedRecords
+
+BATCH_OBJECTS: Final = 256
+
+
+class ImportPlanner:
+    """Plans the import of one source. See `ConflictResolver` for ``with_files``."""
+
+    def __init__(
+        self, metadata: AsyncMetadata, source: StagedRecords, scope: Scope | None, with_files: Collection[str]
+    ) -> None:
+        self._metadata, self._source = metadata, source
+        self._scope, self._with_files = scope, with_files
+        self.plan = ImportPlan()
+        self.types: Types = {}
+        """Those that the store has, with the properties that the import adds to them."""
+        self._revisions: dict[str, int] = {}
+        self._counterparts: dict[str, list[int | str]] = {}
+        """For each asset of the source, the assets here that hold its objects, by id or by name."""
+
+    def is_selected(self, source_id: str) -> bool:
+        """Return True if an object is to be imported, and not only linked to."""
+        return self._scope is None or source_id in self._scope.objects
+
+    def selected(self) -> Iterator[ObjectRecord]:
+        """Yield the objects that are to be imported."""
+        return (record for record in self._source.read(ObjectRecord) if self.is_selected(record.id))
+
+    async def run(self, report: ImportReport) -> ImportPlan:
+        """Decide about every selected object. The report gets the lines about assets."""
+        plan, scope = self.plan, self._scope
+        self._revisions[""] = await self._read_types()
+        matcher = Matcher(self._metadata, self._source, self.types)
+        # All objects are matched, because one that is not selected may show what its model is called here.
+        for batch in batched(self._source.read(ObjectRecord), BATCH_OBJECTS):
+            matches = await matcher.match(batch)
+            for record in (record for record in batch if record.id in matches):
+                self._note_match(record, *matches[record.id])
+        await self._name_assets(report)
+        resolver = self._resolver()
+        unmatched = (record for record in self._source.read(ObjectRecord) if record.id not in plan.decisions)
+        for batch in batched((record for record in unmatched if self.is_selected(record.id)), BATCH_OBJECTS):
+            for record, decision in zip(batch, await resolver.decide(batch), strict=True):
+                decision.conflicts += [matcher.doubts[record.id]] if record.id in matcher.doubts else []
+                plan.decisions[record.id] = decision
+        if scope is not None:
+            neighbours = (record for record in self._source.read(ObjectRecord) if record.id in scope.neighbours)
+            for batch in batched((record for record in neighbours if record.id not in plan.decisions), BATCH_OBJECTS):
+                decisions = zip(batch, await self._resolver().decide(batch), strict=True)
+                plan.decisions |= {record.id: decision for record, decision in decisions if decision.action != "add"}
+        return plan
+
+    async def decide_again(self, record: ObjectRecord, final: ObjectRecord) -> Decision:
+        """Decide about an object that another client has got in the way of. ``final`` has its addresses here."""
+        self._revisions[record.id] = await self._read_types()
+        if matches := await Matcher(self._metadata, self._source, self.types).match([record]):
+            self._note_match(record, *matches[record.id])
+        else:
+            (self.plan.decisions[record.id],) = await self._resolver().decide([final], is_final=True)
+        return self.plan.decisions[record.id]
+
+    def matched_at(self, record: ObjectRecord) -> int:
+        """Return a revision at which the store did not have a record's object."""
+        return self._revisions.get(record.id, self._revisions[""])
+
+    def _resolver(self) -> ConflictResolver:
+        return ConflictResolver(self._metadata, self._source, self.plan, self.types, self._with_files)
+
+    async def _read_types(self) -> int:
+        revision = await self._metadata.revision()
+        self.types = {(typedef.kind, typedef.name): typedef for typedef in await self._metadata.types_at(revision)}
+        for record in self._source.types:
+            if (here := self.types.get((record.kind, record.name))) and not record.name.startswith(RESERVED):
+                merged = msgspec.structs.replace(here, properties=record.properties | here.properties)
+                self.types[record.kind, record.name] = merged
+        return revision
+
+    def _note_match(self, record: ObjectRecord, decision: Decision, here: AnyObject) -> None:
+        self.plan.decisions[record.id] = decision
+        self.plan.note_names(record, here)
+        if record.asset and isinstance(here, Artifact):
+            self._counterparts.setdefault(record.asset, []).append(here.asset)
+        elif record.type == REGISTERED_MODEL_TYPE and record.name and here.name:
+            self._counterparts.setdefault(record.name, []).insert(0, here.name)
+
+    async def _name_assets(self, report: ImportReport) -> None:
+        """Follow the assets that either store has renamed, and rename those whose name is of another kind here."""
+        if not self._source.assets:
+            return
+        assets: dict[int | str, Asset] = {}
+        for asset in await self._metadata.assets():
+            assets[asset.id] = assets[asset.name] = asset
+        used = self._source.assets if self._scope is None else {record.asset for record in self.selected()}
+        for name, kind in self._source.assets.items():
+            renamed = _renamed(name, [assets[each] for each in self._counterparts.get(name, ()) if each in assets])
+            if renamed is not None:
+                self.plan.asset_names[name] = renamed
+                report.renamed += [f"the {kind} {name} is {renamed} here"] * (name in used)
+            elif name in assets and assets[name].kind != kind:
+                renamed = self.plan.asset_names[name] = f"{name}~{suffix_of(self._source)}"
+                conflict = f"{name} is a {assets[name].kind} here and a {kind} in the import; imported as {renamed}"
+                report.conflicts += [conflict] * (name in used)
+
+
+def _renamed(name: str, counterparts: Sequence[Asset]) -> str | None:
+    """Return an asset's other name here: that of the asset with its newest version. Deleted ones do not count."""
+    names = [asset.name for asset in counterparts if not RETIRED.search(asset.name)]
+    return names[-1] if names and name not in names and not RETIRED.search(name) else None

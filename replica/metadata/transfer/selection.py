@@ -1,0 +1,128 @@
+"""The part of a source that an import or a restore is limited to.
+
+| Selected | Comes with |
+| --- | --- |
+| a run | its outputs, child runs, experiments and other contexts, and MLflow's records of its data sets |
+| an experiment | its runs, other members, child contexts and traces |
+| a model or another asset | all its versions |
+| a version | its model's description and tags, and what it was derived from |
+
+Other neighbours, such as a run's inputs, are linked if the store has them.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from replica.metadata.arguments import as_tuple
+from replica.metadata.errors import InvalidValue, NotFound
+from replica.metadata.identifiers import EXPERIMENT_PREFIX
+from replica.metadata.model import DATASET_REFERENCE_TYPE, EXPERIMENT, REGISTERED_MODEL_TYPE
+from replica.metadata.transfer.plan import mlflow_run_id
+from replica.metadata.transfer.records import ObjectRecord
+from replica.metadata.transfer.staging import StagedRecords
+
+Names = str | int | Iterable[str | int]
+"""One or several names, or ids in the source."""
+
+
+class Selection(NamedTuple):
+    """What the caller has named. If that is nothing, everything is selected."""
+
+    runs: tuple[str, ...] = ()
+    experiments: tuple[str, ...] = ()
+    models: tuple[str, ...] = ()
+
+    @classmethod
+    def of(cls, runs: Names, experiments: Names, models: Names) -> Selection:
+        """Validate the arguments of a public call."""
+        return cls(_texts(runs, "runs"), _texts(experiments, "experiments"), _texts(models, "models"))
+
+
+EVERYTHING: Final = Selection()
+
+
+class Scope(NamedTuple):
+    """The ids of the records that a selection covers."""
+
+    objects: set[str]
+    whole_contexts: set[str]
+    """The contexts that come with all that they hold."""
+    neighbours: set[str]
+    """Other objects that have an edge to a selected one."""
+
+
+def resolve(selection: Selection, source: StagedRecords) -> Scope | None:
+    """Return the scope of a selection, or None for everything.
+
+    Raises:
+        NotFound: a name is not in the source.
+        InvalidValue: several runs have a name.
+    """
+    if not any(selection):
+        return None
+    runs: dict[str, list[str]] = {name: [] for name in selection.runs}
+    experiments: dict[str, list[str]] = {name: [] for name in selection.experiments}
+    models: dict[str, list[str]] = {name: [] for name in selection.models}
+    assets, model_contexts, references = {}, {}, set()
+    for record in source.read(ObjectRecord):
+        if record.kind == "execution":
+            _note(runs, record, record.id, record.name, f"{record.type}:{record.name}", mlflow_run_id(record))
+        elif record.type == EXPERIMENT:
+            _note(
+                experiments, record, record.id, record.name, (record.external_id or "").removeprefix(EXPERIMENT_PREFIX)
+            )
+        elif record.type == REGISTERED_MODEL_TYPE:
+            model_contexts[record.name] = record.id
+            _note(models, record, record.name)
+        elif record.asset:
+            assets[record.id] = record.asset
+            _note(models, record, record.asset)
+        elif record.type == DATASET_REFERENCE_TYPE:
+            references.add(record.id)
+    for what, matches in (("run", runs), ("experiment", experiments), ("model", models)):
+        for name, ids in matches.items():
+            if not ids:
+                raise NotFound(f"the source has no {what} {name!r}; nothing was added")
+            if len(ids) > 1 and what != "model":
+                raise InvalidValue(f"the source has several {what}s {name!r}; give one of their ids: {', '.join(ids)}")
+
+    parts: dict[str, list[str]] = defaultdict(list)
+    needs: dict[str, list[str]] = defaultdict(list)
+    for edge in source.edges:
+        if edge.kind in {"member", "parent"}:
+            parts[edge.target].append(edge.source)
+        if edge.kind in {"member", "parent", "output"}:
+            needs[edge.source].append(edge.target)
+        elif edge.kind != "input" or edge.source in references:
+            needs[edge.target].append(edge.source)
+    for version, asset in assets.items():
+        needs[version] += [model_contexts[asset]] if asset in model_contexts else []
+    whole = _reachable((ids[0] for ids in experiments.values()), parts)
+    objects = _reachable([*whole, *(each for ids in (*runs.values(), *models.values()) for each in ids)], needs)
+    ends = ({edge.source, edge.target} for edge in source.edges)
+    return Scope(objects, whole, {end for pair in ends if not pair.isdisjoint(objects) for end in pair} - objects)
+
+
+def _note(matches: dict[str, list[str]], record: ObjectRecord, *names: str | None) -> None:
+    for name in {name for name in names if name and name in matches}:
+        matches[name].append(record.id)
+
+
+def _reachable(starts: Iterable[str], successors: dict[str, list[str]]) -> set[str]:
+    seen = set(starts)
+    pending = list(seen)
+    while pending:
+        new = set(successors.get(pending.pop(), ())) - seen
+        seen |= new
+        pending += new
+    return seen
+
+
+def _texts(names: Names, what: str) -> tuple[str, ...]:
+    given: tuple[object, ...] = (names,) if isinstance(names, str | int) else as_tuple(names, what)
+    if not all(isinstance(name, str | int) for name in given):
+        raise InvalidValue(f"{what} must be names or ids in the source, not {names!r}")
+    return tuple(map(str, given))
