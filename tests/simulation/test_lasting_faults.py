@@ -203,3 +203,13 @@ def test_the_slow_leader_of_a_plug_in_without_elections_serves_again():
     assert put(cluster, leader, within_s=30)
     assert put(cluster, leader, within_s=30)
     assert step_downs(cluster) == {"yielding": 1, "withdrawn": 1, "serving": 1}
+
+
+def test_the_timer_of_an_earlier_pause_does_not_lift_a_lasting_one():
+    cluster = idle_cluster("raft")
+    leader = cluster.find_leader()
+    leader.pause(cluster.plan.unit_s / 4)
+    leader.resume()
+    leader.pause(inf)
+    advance(cluster, cluster.plan.unit_s)
+    assert leader.paused

@@ -15,6 +15,7 @@ The host's profile selects among the orderings that a real node can produce, so 
 from __future__ import annotations
 
 from collections.abc import Callable
+from math import inf
 from typing import Any
 
 import msgspec
@@ -252,7 +253,11 @@ class Host:
         self._timers_last = timers_last
         self.resume_at = self.world.now + seconds
         self.world.trace.log(self.world.now, self.name, f"pauses for {seconds:.3f} s", "pause")
-        self.world.after(seconds, self._resume, self.process)
+        self.world.after(seconds, self._end_timed_pause, self.process)
+
+    def _end_timed_pause(self, process: ProcessInterface) -> None:
+        if self.resume_at < inf:  # the timer of a pause that was ended early must not lift a lasting one
+            self._resume(process)
 
     def resume(self) -> None:
         """End a pause early."""
