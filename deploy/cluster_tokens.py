@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import datetime as dt
 from collections.abc import Iterable, Iterator
 from typing import Any
 
 from msgspec.structs import replace
 
-from replica.cli.encoding import escape_bytes
+from replica.cli import encoding
 from replica.client import Auth, AuthChangeFailed, InvalidArgument
 from replica.kv.auth.records import Token
 from replica.kv.operations import AuthFailure
@@ -21,6 +20,8 @@ def set_token(cluster: Auth, name: str, fields: dict[str, Any], *, adding: bool)
         raise AuthChangeFailed(f"the token {name!r} exists already: use --rotate or --update", AuthFailure.TOKEN_EXISTS)
     if not (adding or named):
         raise AuthChangeFailed(f"the cluster has no token {name!r}", AuthFailure.TOKEN_UNKNOWN)
+    for token in filter(_may_be_own, named):
+        cluster.import_token(token)  # changes nothing, and is refused for a token that its user has created
     if len(named) > 1 and "sha256" in fields:
         raise AuthChangeFailed(f"{len(named)} tokens are named {name!r}: use --revoke", AuthFailure.TOKEN_EXISTS)
     for previous in named or [Token(name, fields["sha256"])]:
@@ -28,6 +29,10 @@ def set_token(cluster: Auth, name: str, fields: dict[str, Any], *, adding: bool)
         cluster.import_token(token)
         if token.digest != previous.digest:
             cluster.revoke_digest(previous.digest)
+
+
+def _may_be_own(token: Token) -> bool:
+    return bool(token.user) and token.name.startswith(f"{token.user}/")
 
 
 def _with_fields(token: Token, fields: dict[str, Any]) -> Token:
@@ -68,11 +73,4 @@ def list_tokens(cluster: Auth) -> list[dict[str, Any]]:
 
 def describe_token(token: Token, source: str) -> dict[str, Any]:
     """Return a token's settings for display."""
-    facts: dict[str, Any] = {"name": token.name, "source": source}
-    facts |= {"user": token.user} if token.user else {"role": token.role}
-    if token.prefixes:
-        facts["prefixes"] = list(map(escape_bytes, token.prefixes))
-    if token.expires_at is not None:
-        shown_at = min(max(0, token.expires_at), dt.datetime(dt.MAXYEAR, 12, 31, tzinfo=dt.UTC).timestamp())
-        facts["expires"] = dt.datetime.fromtimestamp(shown_at, dt.UTC).isoformat(timespec="seconds")
-    return facts
+    return {"name": token.name, "source": source} | encoding.describe_token(token, with_role=_may_be_own(token))

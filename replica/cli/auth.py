@@ -27,7 +27,7 @@ Report = tuple[Any, Iterable[str]]
 _CONNECTION = ("endpoints", "timeout_s", "tls_authority", "tls_certificate", "tls_key", "token")
 
 
-def _command(group: click.Group, name: str) -> Callable[[Callable[..., Report]], click.Command]:
+def auth_command(group: click.Group, name: str) -> Callable[[Callable[..., Report]], click.Command]:
     """Register a function that takes the cluster's `Auth` and its own arguments, and print what it returns."""
 
     def register(function: Callable[..., Report]) -> click.Command:
@@ -35,27 +35,34 @@ def _command(group: click.Group, name: str) -> Callable[[Callable[..., Report]],
         def run(*, as_json: bool, **arguments: Any) -> None:
             connection = {option: arguments.pop(option) for option in _CONNECTION}
             with exit_on_error(as_json=as_json), open_store(**connection) as store:
-                facts, lines = function(store.auth, **arguments)
-            for line in [json_text(facts)] if as_json else map(printable, lines):
-                click.echo(line)
+                report = function(store.auth, **arguments)
+            print_report(report, as_json=as_json)
 
         return group.command(name, epilog=EXIT_STATUS_HELP)(connection_options(run))
 
     return register
 
 
+def print_report(report: Report, *, as_json: bool) -> None:
+    facts, lines = report
+    for line in [json_text(facts)] if as_json else map(printable, lines):
+        click.echo(line)
+
+
 def _report(status: AuthStatus, line: str) -> Report:
     return {"enabled": status.enabled, "auth_revision": status.auth_revision}, [line]
 
 
-def _read_password(name: str, *, password_stdin: bool, no_password: bool = False, new: bool = True) -> str | None:
+def _read_password(
+    name: str, *, password_stdin: bool, no_password: bool = False, new: bool = True, label: str = "Password"
+) -> str | None:
     if no_password and password_stdin:
         raise click.UsageError("--no-password and --password-stdin exclude each other")
     if no_password:
         return None
     if password_stdin:
         return sys.stdin.readline().rstrip("\r\n")
-    return str(click.prompt(printable(f"Password of {name}"), hide_input=True, confirmation_prompt=new, err=True))
+    return str(click.prompt(printable(f"{label} of {name}"), hide_input=True, confirmation_prompt=new, err=True))
 
 
 _password_stdin = click.option("--password-stdin", is_flag=True, help="Read the password from standard input.")
@@ -70,32 +77,32 @@ def user() -> None:
     """Manage the cluster's users."""
 
 
-@_command(user, "add")
+@auth_command(user, "add")
 @click.argument("name")
 @_password_stdin
 @_no_password
-def add_user(cluster: Auth, name: str, **source: bool) -> Report:
+def add_user(cluster: Auth, name: str, **source: Any) -> Report:
     """Create a user, and prompt for its password."""
     return _report(cluster.add_user(name, _read_password(name, **source)), f"user {name} added")
 
 
-@_command(user, "passwd")
+@auth_command(user, "passwd")
 @click.argument("name")
 @_password_stdin
 @_no_password
-def set_password(cluster: Auth, name: str, **source: bool) -> Report:
+def set_password(cluster: Auth, name: str, **source: Any) -> Report:
     """Change a user's password, which ends its logins."""
     return _report(cluster.set_password(name, _read_password(name, **source)), f"password of {name} changed")
 
 
-@_command(user, "delete")
+@auth_command(user, "delete")
 @click.argument("name")
 def delete_user(cluster: Auth, name: str) -> Report:
     """Remove a user, and revoke its tokens."""
     return _report(cluster.delete_user(name), f"user {name} deleted")
 
 
-@_command(user, "grant-role")
+@auth_command(user, "grant-role")
 @click.argument("name")
 @click.argument("role")
 def grant_role(cluster: Auth, name: str, role: str) -> Report:
@@ -103,7 +110,7 @@ def grant_role(cluster: Auth, name: str, role: str) -> Report:
     return _report(cluster.grant_role(name, role), f"role {role} granted to {name}")
 
 
-@_command(user, "revoke-role")
+@auth_command(user, "revoke-role")
 @click.argument("name")
 @click.argument("role")
 def revoke_role(cluster: Auth, name: str, role: str) -> Report:
@@ -111,7 +118,7 @@ def revoke_role(cluster: Auth, name: str, role: str) -> Report:
     return _report(cluster.revoke_role(name, role), f"role {role} revoked from {name}")
 
 
-@_command(user, "list")
+@auth_command(user, "list")
 def list_users(cluster: Auth) -> Report:
     """List the users with their roles."""
     facts, lines = [], []
@@ -132,21 +139,21 @@ def role() -> None:
     """Manage the cluster's roles."""
 
 
-@_command(role, "add")
+@auth_command(role, "add")
 @click.argument("name")
 def add_role(cluster: Auth, name: str) -> Report:
     """Create a role without permissions."""
     return _report(cluster.add_role(name), f"role {name} added")
 
 
-@_command(role, "delete")
+@auth_command(role, "delete")
 @click.argument("name")
 def delete_role(cluster: Auth, name: str) -> Report:
     """Remove a role, also from its users."""
     return _report(cluster.delete_role(name), f"role {name} deleted")
 
 
-@_command(role, "grant-permission")
+@auth_command(role, "grant-permission")
 @click.argument("name")
 @click.argument("access", type=click.Choice(["read", "write", "readwrite"]))
 @click.argument("key")
@@ -157,7 +164,7 @@ def grant_permission(cluster: Auth, name: str, access: Access, **keys: Any) -> R
     return _report(cluster.grant_permission(name, access, **_select_keys(**keys)), f"role {name} updated")
 
 
-@_command(role, "revoke-permission")
+@auth_command(role, "revoke-permission")
 @click.argument("name")
 @click.argument("key")
 @click.argument("end", required=False)
@@ -167,7 +174,7 @@ def revoke_permission(cluster: Auth, name: str, **keys: Any) -> Report:
     return _report(cluster.revoke_permission(name, **_select_keys(**keys)), f"role {name} updated")
 
 
-@_command(role, "list")
+@auth_command(role, "list")
 def list_roles(cluster: Auth) -> Report:
     """List the roles with their permissions."""
     facts, lines = [], []
@@ -210,22 +217,22 @@ def _report_ranges(ranges: Iterable[tuple[str, bytes, bytes]]) -> Report:
 
 @click.group(cls=SummaryGroup)
 def auth() -> None:
-    """Enable or disable authentication, log in, and show your rights."""
+    """Enable or disable authentication; log in, and manage your own password and tokens."""
 
 
-@_command(auth, "enable")
+@auth_command(auth, "enable")
 def enable(cluster: Auth) -> Report:
     """Deny anonymous clients on every replica. The user root must have the role root."""
     return _report(cluster.enable(), "authentication enabled")
 
 
-@_command(auth, "disable")
+@auth_command(auth, "disable")
 def disable(cluster: Auth) -> Report:
     """Admit anonymous clients. Users and roles are kept."""
     return _report(cluster.disable(), "authentication disabled: replicas without a token file admit every client")
 
 
-@_command(auth, "status")
+@auth_command(auth, "status")
 def status(cluster: Auth) -> Report:
     """Show whether authentication is enabled."""
     current = cluster.status()
@@ -234,7 +241,7 @@ def status(cluster: Auth) -> Report:
     return _report(current, f"authentication is {state}{by_file} (auth revision {current.auth_revision})")
 
 
-@_command(auth, "whoami")
+@auth_command(auth, "whoami")
 def whoami(cluster: Auth) -> Report:
     """Show this client's identity and rights."""
     identity = cluster.whoami()
@@ -259,3 +266,73 @@ def login(name: str, hours: float, password_stdin: bool, as_json: bool, **connec
     with exit_on_error(as_json=as_json), open_store(**connection) as store:
         token = store.auth.login(ttl_s=3600 * hours)
     click.echo(json_text({"token": token}) if as_json else token)
+
+
+@auth.command(epilog=EXIT_STATUS_HELP)
+@click.argument("name")
+@click.option("--password-stdin", is_flag=True, help="Read the old and then the new password from standard input.")
+@connection_options
+def passwd(name: str, password_stdin: bool, as_json: bool, **connection: Any) -> None:
+    """Change your own password, given the old one. Your login tokens end."""
+    from replica.passwords import password_token
+
+    connection["token"] = password_token(name, _read_password(name, password_stdin=password_stdin, new=False) or "")
+    password = _read_password(name, password_stdin=password_stdin, label="New password") or ""
+    with exit_on_error(as_json=as_json), open_store(**connection) as store:
+        report = _report(store.auth.set_own_password(password), f"password of {name} changed")
+    print_report(report, as_json=as_json)
+
+
+@auth.command("create-token", epilog=EXIT_STATUS_HELP)
+@click.argument("name")
+@click.option("--user", "login", metavar="USER", help="Prompt for this user's password, so that the token can last.")
+@_password_stdin
+@click.option("--read-only", is_flag=True, help="The token may not write.")
+@click.option("--prefix", "prefixes", multiple=True, help="Confine it to the keys with this prefix (repeatable).")
+@click.option("--days", type=NumberRange(min=0, min_open=True), help="Validity.  [default: unlimited]")
+@connection_options
+def create_token(
+    *,
+    name: str,
+    login: str | None,
+    password_stdin: bool,
+    read_only: bool,
+    prefixes: tuple[str, ...],
+    days: float | None,
+    as_json: bool,
+    **connection: Any,
+) -> None:
+    """Create a token with your own rights or fewer, and print it once.
+
+    Unless you give your password or are an administrator, it ends with the token that you use now.
+    """
+    from replica.passwords import parse_password_token, password_token
+
+    if login:
+        password = _read_password(login, password_stdin=password_stdin, new=False)
+        connection["token"] = password_token(login, password or "")
+    with exit_on_error(as_json=as_json), open_store(**connection) as store:
+        lasts = parse_password_token(connection["token"]) or store.auth.whoami().rights.admin
+        token = store.auth.create_own_token(
+            name, read_only=read_only, prefixes=map(os.fsencode, prefixes), ttl_s=days and 86_400 * days
+        )
+    if not lasts:
+        click.echo("Warning: it ends with the token that you use now. For one that lasts, add --user", err=True)
+    click.echo(json_text({"token": token}) if as_json else token)
+
+
+@auth_command(auth, "tokens")
+def list_own_tokens(cluster: Auth) -> Report:
+    """List the tokens that you have created."""
+    from replica.cli.encoding import describe_token
+
+    rows = [describe_token(token, with_role=True) for token in cluster.own_tokens()]
+    settings = ("; ".join(f"{field} {value}" for field, value in row.items() if field != "name") for row in rows)
+    return rows, [f"{row['name']}: {text}" for row, text in zip(rows, settings, strict=True)]
+
+
+@auth_command(auth, "revoke-token")
+@click.argument("name")
+def revoke_own_token(cluster: Auth, name: str) -> Report:
+    """Revoke a token that you have created."""
+    return _report(cluster.revoke_own_token(name), f"token {name} revoked")

@@ -10,9 +10,11 @@
 from __future__ import annotations
 
 import base64
+import datetime as dt
 import os
 from typing import Any, Final
 
+from replica.kv.auth.records import Token
 from replica.kv.operations import KeyValue, WatchEvent
 
 _SHORT: Final = {"\n": "\\n", "\r": "\\r", "\t": "\\t", "\\": "\\\\"}
@@ -92,4 +94,19 @@ def result(answer: Any) -> dict[str, Any]:
             facts |= {"succeeded": answer.succeeded, "results": [result(one) for one in answer.results]}
         case _:
             pass
+    return facts
+
+
+def describe_token(token: Token, *, with_role: bool = False) -> dict[str, Any]:
+    """Return a token's settings for display. The role of a user's token counts only ``with_role``."""
+    facts: dict[str, Any] = {"name": token.name}
+    if token.user:
+        facts["user"] = token.user
+    if with_role or not token.user:
+        facts["role"] = token.role
+    if token.prefixes:
+        facts["prefixes"] = list(map(escape_bytes, token.prefixes))
+    if token.expires_at is not None:
+        shown_at = min(max(0, token.expires_at), dt.datetime(dt.MAXYEAR, 12, 31, tzinfo=dt.UTC).timestamp())
+        facts["expires"] = dt.datetime.fromtimestamp(shown_at, dt.UTC).isoformat(timespec="seconds")
     return facts

@@ -7,7 +7,7 @@ import time
 from collections.abc import Awaitable, Iterable
 from typing import Any, Protocol, cast
 
-from replica.client.arguments import as_seconds
+from replica.client.arguments import as_bool, as_seconds
 from replica.client.errors import AuthChangeFailed, InvalidArgument, Unsupported
 from replica.client.options import Consistency
 from replica.client.ranges import Text, as_bytes, interval
@@ -26,10 +26,10 @@ class _Store(Protocol):
 class AsyncAuth:
     """`AsyncStore.auth`: the cluster's users, roles and tokens.
 
-    All methods but `whoami`, `login` and `status` need an administrator. A change holds on every replica when it
-    returns. One that does not apply raises `AuthChangeFailed`. Under a protocol without a total order, and during an
-    upgrade from release 0.3, all but `whoami` and `file_tokens` raise `Unsupported`; at a replica of that release,
-    all do.
+    Any user may call `whoami`, `login`, `status` and the methods with ``own`` in their names; the others need an
+    administrator. A change holds on every replica when it returns. One that does not apply raises `AuthChangeFailed`.
+    Under a protocol without a total order, and during an upgrade from release 0.3, all but `whoami` and `file_tokens`
+    raise `Unsupported`; at a replica of that release, all do. The ``own`` methods need feature level 4.
     """
 
     def __init__(self, store: _Store) -> None:
@@ -44,6 +44,33 @@ class AsyncAuth:
         token = new_token()
         await self._change(kv.AddLogin(hash_token(token), _expiry(ttl_s)))
         return token
+
+    async def set_own_password(self, password: str) -> kv.AuthStatus:
+        """Replace the password with which this client has connected. That ends its connection and its user's logins."""
+        return await self._change(kv.SetOwnPassword(await _hash(password)))
+
+    async def create_own_token(
+        self, name: str, *, read_only: bool = False, prefixes: Iterable[Text] = (), ttl_s: float | None = None
+    ) -> str:
+        """Create one of up to 32 tokens of this client's user, and return it. It has at most this client's rights.
+
+        It ends with this client's own token, unless the client has a password or is an administrator.
+
+        Args:
+            prefixes: confine it to the keys with these prefixes; up to 8, of 255 bytes each.
+        """
+        token, expires_at = new_token(), None if ttl_s is None else _expiry(ttl_s)
+        limits = as_bool(read_only, "read_only"), _prefixes(prefixes)
+        await self._change(kv.AddOwnToken(_name(name), hash_token(token), expires_at, *limits))
+        return token
+
+    async def own_tokens(self) -> tuple[Token, ...]:
+        """Return the tokens that this client's user has created. The role of a read-only one is ``read``."""
+        return cast("kv.AuthDescribed", await _supported(self._store.execute(kv.ListOwnTokens()))).records.tokens
+
+    async def revoke_own_token(self, name: str) -> kv.AuthStatus:
+        """Revoke a token of `create_own_token`, and those that end with it."""
+        return await self._change(kv.RevokeOwnToken(_name(name)))
 
     async def status(self) -> kv.AuthStatus:
         """Return whether authentication is enabled, and the auth revision."""
@@ -127,9 +154,7 @@ class AsyncAuth:
 
         It has either the rights of ``user``, or the ``role`` ``read``, ``write`` or ``admin`` within ``prefixes``.
         """
-        if isinstance(prefixes, str | bytes) or not isinstance(prefixes, Iterable):
-            raise InvalidArgument("prefixes must be a list of prefixes")
-        scope = tuple(map(as_bytes, prefixes))
+        scope = _prefixes(prefixes)
         if bool(role) == bool(user) or (user and scope):
             raise InvalidArgument("a token has either a user, or a role with optional prefixes")
         token, expires_at = new_token(), None if ttl_s is None else _expiry(ttl_s)
@@ -177,8 +202,14 @@ async def _supported(request: Awaitable[object]) -> object:
         if "cannot be parsed" not in error.reason:
             raise
         raise Unsupported(
-            "the replica's release has no users and roles; nothing was changed: upgrade all replicas"
+            "the replica's release lacks this part of access control; nothing was changed: upgrade all replicas"
         ) from None
+
+
+def _prefixes(prefixes: Iterable[Text]) -> tuple[bytes, ...]:
+    if isinstance(prefixes, str | bytes) or not isinstance(prefixes, Iterable):
+        raise InvalidArgument("prefixes must be a list of prefixes")
+    return tuple(map(as_bytes, prefixes))
 
 
 def _name(name: object) -> str:

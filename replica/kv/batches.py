@@ -46,6 +46,7 @@ from .operations import (
     ImportOperationBase,
     KeepAlive,
     ListLeases,
+    ListOwnTokens,
     Number,
     OnBehalf,
     OpenSession,
@@ -54,9 +55,11 @@ from .operations import (
     Range,
     ReadOperation,
     RevokeLease,
+    RevokeOwnToken,
     RevokePermission,
     RevokeRole,
     RevokeToken,
+    SetOwnPassword,
     SetPassword,
     Transaction,
 )
@@ -280,6 +283,9 @@ def _removes(operation: AnyOperation) -> bool:
 
 
 _REMOVING: Final = (
+    ListOwnTokens,
+    RevokeOwnToken,
+    SetOwnPassword,
     AddLogin,
     DeleteRole,
     DeleteUser,

@@ -8,6 +8,7 @@ refused before it is proposed (`replica.node.peers.features`).
     1      keys of 250 bytes, values of 1 MiB; releases that advertise no level
     2      keys of 4,096 bytes, values of 2 MiB, the operations in `OPERATION_LEVELS`, and protocol switches
     3      access control; peer messages, records and protocol options that release 0.3.0 cannot read
+    4      users change their own passwords and manage their own tokens
 
 The check is made at proposal only: a replica applies whatever it can parse. A release that changes how an existing
 operation is applied branches on the replicated level instead (``History.feature_level``), which `RaiseFeatureLevel`
@@ -36,6 +37,7 @@ from .operations import (
     Put,
     RaiseFeatureLevel,
     Range,
+    SelfServiceOperation,
     Transaction,
     Unchanged,
     prefix_end,
@@ -45,8 +47,9 @@ from .store import Reader, Store
 BASE_LEVEL: Final = 1
 LEVEL_2: Final = 2
 LEVEL_3: Final = 3
+LEVEL_4: Final = 4
 
-SUPPORTED_LEVEL: Final = LEVEL_3
+SUPPORTED_LEVEL: Final = LEVEL_4
 """The highest level that this release supports."""
 
 BASE_KEY_BYTES_MAX: Final = 250
@@ -55,6 +58,7 @@ BASE_VALUE_BYTES_MAX: Final = 1 << 20
 OPERATION_LEVELS: Final[Mapping[type, int]] = {
     **dict.fromkeys((RaiseFeatureLevel, *get_args(ImportOperation)), LEVEL_2),
     **dict.fromkeys((OnBehalf, *get_args(AuthOperation)), LEVEL_3),
+    **dict.fromkeys(get_args(SelfServiceOperation), LEVEL_4),
 }
 """The operations that the base level lacks, with the level that introduces each."""
 
@@ -80,7 +84,7 @@ def unmet_requirement(operations: Iterable[AnyOperation | Condition], level: int
         needed = requirement(operation)
         if needed is not None and needed.level > level:
             return needed
-        if isinstance(operation, Transaction):
+        if level < LEVEL_2 and isinstance(operation, Transaction):  # only the size of a part can need a level
             parts = (*operation.conditions, *operation.then, *operation.otherwise)
             if (needed := unmet_requirement(parts, level)) is not None:
                 return needed

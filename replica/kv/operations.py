@@ -18,7 +18,17 @@ from typing import Annotated, Final, Literal, TypeAlias
 import msgspec
 from msgspec import Meta
 
-from .auth.records import AuthRecords, Name, PasswordHash, Permission, Rights, Token, TokenDigest, UnixTime
+from .auth.records import (
+    AuthRecords,
+    Name,
+    PasswordHash,
+    Permission,
+    Rights,
+    Token,
+    TokenDigest,
+    TokenPrefixes,
+    UnixTime,
+)
 
 KEY_BYTES_MAX: Final = 4096
 """A key's limit, in bytes. It is lower until the cluster has feature level 2 (`replica.kv.features`)."""
@@ -469,6 +479,34 @@ class OnBehalf(Operation, frozen=True, gc=False, tag=48):
     operation: ClientOperation
 
 
+class SetOwnPassword(AuthOperationBase, frozen=True, gc=False, tag=49):
+    """Replace the password of the caller, which must have presented the old one."""
+
+    password_hash: PasswordHash
+
+
+class AddOwnToken(AuthOperationBase, frozen=True, gc=False, tag=50):
+    """Register a token of the caller's user, with at most the caller's rights (`replica.kv.auth.own_tokens`)."""
+
+    name: Name
+    digest: TokenDigest
+    expires_at: UnixTime | None = None
+    read_only: bool = False
+    prefixes: TokenPrefixes = ()
+
+
+class RevokeOwnToken(AuthOperationBase, frozen=True, gc=False, tag=51):
+    """Remove a token that the caller's user has created."""
+
+    name: Name
+
+
+class ListOwnTokens(AuthOperationBase, frozen=True, gc=False, tag=52):
+    """Return the tokens that the caller's user has created. It goes through the log, where it has a principal."""
+
+
+SelfServiceOperation: TypeAlias = SetOwnPassword | AddOwnToken | RevokeOwnToken | ListOwnTokens
+
 AuthRead: TypeAlias = GetAuthStatus | DescribeAuth | WhoAmI | ListFileTokens
 
 AuthOperation: TypeAlias = (
@@ -486,6 +524,7 @@ AuthOperation: TypeAlias = (
     | AddToken
     | RevokeToken
     | AddLogin
+    | SelfServiceOperation
     | AuthRead
 )
 
@@ -710,6 +749,7 @@ class AuthFailure:
     TOKEN_UNKNOWN: Final = "auth: token unknown"
     TOKEN_REVOKED: Final = "auth: token revoked"
     PASSWORD_REQUIRED: Final = "auth: password required"
+    USER_REQUIRED: Final = "auth: user required"
     FULL: Final = "auth: full"
 
 

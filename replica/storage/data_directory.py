@@ -29,6 +29,7 @@ is finalized (`replica.storage.upgrade`). The version never falls.
             has a range index (tables ``index_*``), which an earlier release would not maintain, and may hold keys
             beyond LMDB's limit (table ``long_keys``, `replica.kv.long_keys`)
     7       the replica has advertised level 3, so its log, state and snapshots may hold whatever that level adds
+    8       likewise for level 4
 """
 
 from __future__ import annotations
@@ -59,11 +60,14 @@ from .errors import (
     WrongReplica,
 )
 
-FORMAT_VERSION: Final = 7
+FORMAT_VERSION: Final = 8
 """The version of the layout and of every file format in it. A directory with a later version is rejected."""
 
 COMPATIBLE_FORMAT: Final = 6
-"""The previous release's version, which is the earliest that this release can write."""
+"""The version of release 0.3.0, which is the earliest that this release can write."""
+
+EMBEDDED_FORMAT: Final = 7
+"""The version of new embedded and local stores. They need nothing of a later one, and release 0.4.0 opens them."""
 
 EMBEDDED_CLUSTER: Final = "embedded"
 """The cluster name of embedded and local stores."""

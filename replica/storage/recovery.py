@@ -29,9 +29,12 @@ from replica.storage.state.store import STATE_MAP_BYTES, LmdbStore
 
 from .data_directory import (
     COMPATIBLE_FORMAT,
+    EMBEDDED_CLUSTER,
+    EMBEDDED_FORMAT,
     FORMAT_VERSION,
     DataDirectory,
     Identity,
+    base_name,
     format_directory,
     new_identity,
     open_directory,
@@ -76,7 +79,8 @@ def format_storage(
     Raises `AlreadyFormatted`, `DirectoryInUse`, `StorageError`, `OSError`.
     """
     # A new cluster has no earlier release to return to. A joining replica follows its cluster, which may have.
-    identity = new_identity(cluster, replica, COMPATIBLE_FORMAT if manifest is None else FORMAT_VERSION)
+    newest = min(EMBEDDED_FORMAT, FORMAT_VERSION) if base_name(cluster) == EMBEDDED_CLUSTER else FORMAT_VERSION
+    identity = new_identity(cluster, replica, COMPATIBLE_FORMAT if manifest is None else newest)
 
     def prepare(directory: DataDirectory) -> None:
         initial = manifest

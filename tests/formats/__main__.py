@@ -25,6 +25,8 @@ import asyncio, gc, os, sys
 from replica.client import connect
 from replica.kv.operations import KEY_BYTES_MAX
 from replica.node.embedded import FileReplica
+from replica.storage import recovery
+recovery.EMBEDDED_FORMAT = 99  # as for the replica of a cluster
 with connect("file:" + sys.argv[1]) as store:
     for number in range({KEYS}):
         store.put("k/%02d" % number, "value %d ü" % number)

@@ -127,10 +127,13 @@ def _protocols() -> Iterator[Golden]:
 
 _CHOSEN: dict[type[msgspec.Struct], dict[str, Any]] = {
     operations.Compare: {"target": "value", "operand": b"operand"},
-    **{kind: {"digest": "d" * 64} for kind in (auth.Token, operations.RevokeToken, operations.AddLogin)},
+    **{
+        kind: {"digest": "d" * 64}
+        for kind in (auth.Token, operations.RevokeToken, operations.AddLogin, operations.AddOwnToken)
+    },
     **{
         kind: {"password_hash": f"{auth.PASSWORD_SCHEME}:{'a' * 32}:{'b' * 64}"}
-        for kind in (operations.AddUser, operations.SetPassword)
+        for kind in (operations.AddUser, operations.SetPassword, operations.SetOwnPassword)
     },
 }
 """Explicit values for fields that depend on each other, or must match a pattern."""

@@ -29,6 +29,10 @@ class Auth:
 
     whoami = _blocking(AsyncAuth.whoami)
     login = _blocking(AsyncAuth.login)
+    set_own_password = _blocking(AsyncAuth.set_own_password)
+    create_own_token = _blocking(AsyncAuth.create_own_token)
+    own_tokens = _blocking(AsyncAuth.own_tokens)
+    revoke_own_token = _blocking(AsyncAuth.revoke_own_token)
     status = _blocking(AsyncAuth.status)
     describe = _blocking(AsyncAuth.describe)
     enable = _blocking(AsyncAuth.enable)

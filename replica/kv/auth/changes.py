@@ -14,7 +14,8 @@ from replica.kv import operations as kv
 from replica.kv.evaluation import OperationFailed
 from replica.kv.operations import AuthFailure
 
-from .records import ROOT, Login, Permission, Proof, Role, Token, User
+from .own_tokens import TokenOwner
+from .records import ROOT, AuthRecords, Login, Permission, Principal, Proof, Role, Token, User
 from .state import AuthState, decode_principal
 
 STATE_BYTES_MAX: Final = 5 << 19
@@ -26,7 +27,7 @@ LOGINS_MAX: Final = 8192
 _EVICTED_SHARE: Final = 32
 """An eviction scans all logins, so it removes one in this many of the user's."""
 
-_GROWING: Final = (kv.AddUser, kv.AddRole, kv.GrantRole, kv.GrantPermission, kv.AddToken)
+_GROWING: Final = (kv.AddUser, kv.AddRole, kv.GrantRole, kv.GrantPermission, kv.AddToken, kv.AddOwnToken)
 
 
 def apply_auth(state: AuthState, operation: kv.AuthOperation, revision: int, principal: bytes = b"") -> kv.AnyResult:
@@ -45,9 +46,11 @@ def apply_auth(state: AuthState, operation: kv.AuthOperation, revision: int, pri
                 _enable(state)
             case kv.AddLogin():
                 _add_login(state, operation, principal)
+            case kv.ListOwnTokens():
+                return kv.AuthDescribed(revision, AuthRecords(tokens=TokenOwner(state, principal).describe()))
             case _:
                 if not _has_no_effect(state, operation):
-                    _revise(state, operation)
+                    _revise(state, operation, principal)
                     state.record_change(revised=True)
     except OperationFailed as failure:
         return kv.Failed(revision, failure.code, failure.message)
@@ -67,7 +70,7 @@ def _has_no_effect(state: AuthState, operation: kv.AuthOperation) -> bool:
     return False
 
 
-def _revise(state: AuthState, operation: kv.AuthOperation) -> None:
+def _revise(state: AuthState, operation: kv.AuthOperation, principal: bytes) -> None:
     match operation:
         case kv.DisableAuth():
             state.enabled = False
@@ -102,6 +105,15 @@ def _revise(state: AuthState, operation: kv.AuthOperation) -> None:
             _add_token(state, token)
         case kv.RevokeToken(digest):
             _revoke_token(state, digest)
+        case kv.SetOwnPassword(password_hash):
+            user = _user(state, _require_password(principal, "changing one's password").name)
+            if not password_hash:
+                raise OperationFailed(AuthFailure.PASSWORD_REQUIRED, "only an administrator can remove a password")
+            _set_password(state, user, password_hash)
+        case kv.AddOwnToken():
+            TokenOwner(state, principal).add(operation)
+        case kv.RevokeOwnToken(name):
+            TokenOwner(state, principal).revoke(name)
 
 
 def _enable(state: AuthState) -> None:
@@ -144,6 +156,9 @@ def _delete_user(state: AuthState, name: str) -> None:
     for token in state.tokens.records():
         if token.user == name:  # or it would serve a later user of that name
             _revoke_token(state, token.digest)
+    for own in state.own_tokens.records():
+        if own.user == name:
+            state.own_tokens.delete(own.digest)
 
 
 def _revoke_role(state: AuthState, user: User, role: str) -> None:
@@ -179,6 +194,9 @@ def _revoke_permission(state: AuthState, role: Role, key: bytes, end: bytes) -> 
 def _add_token(state: AuthState, token: Token) -> None:
     if token.digest in state.revoked:
         raise OperationFailed(AuthFailure.TOKEN_REVOKED, f"the token '{token.name}' was revoked: create a new one")
+    if token.digest in state.own_tokens:
+        message = f"the token '{token.name}' was created by its user, and can only be revoked"
+        raise OperationFailed(AuthFailure.TOKEN_EXISTS, message)
     if token.user:
         _user(state, token.user)
     state.tokens.put(token.digest, token)
@@ -187,15 +205,21 @@ def _add_token(state: AuthState, token: Token) -> None:
 def _revoke_token(state: AuthState, digest: str) -> None:
     state.tokens.delete(digest)
     state.logins.delete(digest)
+    state.own_tokens.delete(digest)
     state.revoked.put(digest, True)
 
 
-def _add_login(state: AuthState, operation: kv.AddLogin, encoded_principal: bytes) -> None:
-    principal, digest = decode_principal(encoded_principal), operation.digest
+def _require_password(encoded_principal: bytes, action: str) -> Principal:
+    principal = decode_principal(encoded_principal)
     if principal is None or principal.proof is not Proof.PASSWORD:
-        message = "logging in needs a user's name and password, and a cluster that requires authentication"
+        message = f"{action} needs a user's name and password, and a cluster that requires authentication"
         raise OperationFailed(AuthFailure.PASSWORD_REQUIRED, message)
-    if digest in state.logins or digest in state.tokens:
+    return principal
+
+
+def _add_login(state: AuthState, operation: kv.AddLogin, encoded_principal: bytes) -> None:
+    principal, digest = _require_password(encoded_principal, "logging in"), operation.digest
+    if state.knows_token(digest):
         raise OperationFailed(AuthFailure.TOKEN_EXISTS, "this token exists already")
     if len(state.logins) >= LOGINS_MAX:
         _evict_logins(state)

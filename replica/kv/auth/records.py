@@ -23,6 +23,7 @@ Name: TypeAlias = Annotated[str, Meta(min_length=1, max_length=255)]
 TokenDigest: TypeAlias = Annotated[str, Meta(pattern=r"^[0-9a-f]{64}\Z")]
 PasswordHash: TypeAlias = Annotated[str, Meta(pattern=rf"^({PASSWORD_SCHEME}:[0-9a-f]{{32}}:[0-9a-f]{{64}})?\Z")]
 UnixTime: TypeAlias = Annotated[float, Meta(ge=-1e11, le=1e12)]
+TokenPrefixes: TypeAlias = Annotated[tuple[Annotated[bytes, Meta(max_length=255)], ...], Meta(max_length=8)]
 Access: TypeAlias = Literal["read", "write", "readwrite"]
 TokenRole: TypeAlias = Literal["read", "write", "admin"]
 
@@ -74,6 +75,19 @@ class Token(msgspec.Struct, frozen=True, array_like=True):
     prefixes: tuple[bytes, ...] = ()
     expires_at: UnixTime | None = None
     user: str = ""
+
+
+class OwnToken(msgspec.Struct, frozen=True, array_like=True):
+    """A token that its user has created. ``read_only`` and ``prefixes`` (none: all keys) limit its rights."""
+
+    name: str
+    digest: str
+    user: str
+    expires_at: float | None = None
+    read_only: bool = False
+    prefixes: tuple[bytes, ...] = ()
+    parent: str = ""
+    """The digest of the token that created it, unless it may outlive that."""
 
 
 class Login(msgspec.Struct, frozen=True, array_like=True):
@@ -147,6 +161,15 @@ class KeyRanges(msgspec.Struct, frozen=True, array_like=True):
             if not last:
                 return cls(tuple(bounds[:-1]))
         return cls(tuple(bounds))
+
+    def intersection(self, other: KeyRanges) -> KeyRanges:
+        """Return the keys that are in both sets."""
+        overlaps = (
+            (max(first, other_first), min(last or other_last, other_last or last))
+            for first, last in self.intervals
+            for other_first, other_last in other.intervals
+        )
+        return KeyRanges.union((first, last) for first, last in overlaps if not last or first < last)
 
     @property
     def intervals(self) -> list[tuple[bytes, bytes]]:

@@ -10,16 +10,17 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence
-from typing import Any, Final
+from typing import Any, Final, get_args
 
 from replica.kv import operations as kv
 from replica.kv.history import History
 
-from .records import ALL_KEYS, ROOT, KeyRanges, Level, Permission, Rights, User
+from .records import ALL_KEYS, ROOT, KeyRanges, Level, OwnToken, Permission, Rights, User
 
 _SHOWN_BYTES_MAX: Final = 80
 
-_READS: Final = (kv.Get, kv.Range, kv.DescribeLease, kv.ListLeases, kv.GetAuthStatus, kv.WhoAmI, kv.AddLogin)
+_OWN: Final = (kv.GetAuthStatus, kv.WhoAmI, kv.AddLogin, *get_args(kv.SelfServiceOperation))
+_READS: Final = (kv.Get, kv.Range, kv.DescribeLease, kv.ListLeases, *_OWN)
 _WRITES: Final = (kv.Put, kv.Delete, kv.DeleteRange, kv.Add, kv.LeaseOperationBase)
 _ON_KEY: Final = frozenset({kv.Put, kv.Get, kv.Delete, kv.Add, kv.Compare})
 _ON_INTERVAL: Final = frozenset({kv.Range, kv.DeleteRange, kv.Unchanged})
@@ -42,6 +43,16 @@ def user_rights(user: User, permissions: list[Permission]) -> Rights:
     readable = KeyRanges.union(granted.interval for granted in permissions if granted.access != "write")
     writable = KeyRanges.union(granted.interval for granted in permissions if granted.access != "read")
     return Rights(subject, Level.WRITE, readable, writable, user.name)
+
+
+def own_token_rights(token: OwnToken, inherited: Rights) -> Rights:
+    """Return what is left of the rights of a token's user, or of its parent, within the token's limits."""
+    subject = f"the token '{token.name}' of the user '{token.user}'"
+    if not (token.read_only or token.prefixes):
+        return Rights(subject, inherited.level, inherited.readable, inherited.writable, token.user)
+    limits = token_rights(token.name, Level.READ if token.read_only else Level.WRITE, token.prefixes)
+    readable = inherited.readable.intersection(limits.readable)
+    return Rights(subject, Level.WRITE, readable, inherited.writable.intersection(limits.writable), token.user)
 
 
 def required_level(operation: kv.AnyOperation) -> tuple[Level, str]:

@@ -4,6 +4,7 @@
     auth/user/NAME        ->  `User`
     auth/role/NAME        ->  `Role`
     auth/token/DIGEST     ->  `Token`
+    auth/own/DIGEST       ->  `OwnToken`
     auth/login/DIGEST     ->  `Login`
     auth/revoked/DIGEST   ->  true
 
@@ -29,19 +30,22 @@ from .records import (
     AuthRecords,
     Level,
     Login,
+    OwnToken,
     Principal,
     Proof,
     Rights,
     Role,
     Token,
+    TokenRole,
     User,
 )
-from .rights import token_rights, user_rights
+from .rights import own_token_rights, token_rights, user_rights
 
 T = TypeVar("T")
 
 PREFIX: Final = b"auth/"
 LOGIN_PREFIX: Final = PREFIX + b"login/"
+OWN_TOKEN_PREFIX: Final = PREFIX + b"own/"
 
 ANONYMOUS: Final = "a token is required, or a user's password or certificate, and the client sent none"
 
@@ -113,6 +117,7 @@ class AuthState:
         self.users = RecordTable(store, PREFIX + b"user/", User)
         self.roles = RecordTable(store, PREFIX + b"role/", Role)
         self.tokens = RecordTable(store, PREFIX + b"token/", Token)
+        self.own_tokens = RecordTable(store, OWN_TOKEN_PREFIX, OwnToken)
         self.logins = RecordTable(store, LOGIN_PREFIX, Login)
         self.revoked = RecordTable(store, PREFIX + b"revoked/", bool)
         self.resolved: dict[bytes, Rights | str] = {}
@@ -122,7 +127,7 @@ class AuthState:
     @property
     def size(self) -> int:
         """The bytes of everything but the login tokens."""
-        return self.users.size + self.roles.size + self.tokens.size + self.revoked.size
+        return self.users.size + self.roles.size + self.tokens.size + self.own_tokens.size + self.revoked.size
 
     def record_change(self, *, revised: bool) -> None:
         """Count a change, which takes an auth revision if ``revised``, and invalidate the caches."""
@@ -166,7 +171,48 @@ class AuthState:
             return self._user_rights(token.user) if token.user else token_rights(token.name, level, token.prefixes)
         if (login := self.logins.get(digest)) is not None:
             return self._user_rights(login.user, login.password_revision)
+        if (own := self.own_tokens.get(digest)) is not None:
+            return self._own_token_rights(own)
         return "the client's token is not known here"
+
+    def _own_token_rights(self, token: OwnToken) -> Rights | str:
+        ended = "the client's token has ended with the token that created it"
+        if token.parent:
+            parent = self._find_token(token.parent)
+            if parent is None or parent.user != token.user:
+                return ended
+        inherited = (
+            self._resolve(Principal(Proof.TOKEN, token.parent)) if token.parent else self._user_rights(token.user)
+        )
+        return ended if isinstance(inherited, str) else own_token_rights(token, inherited)
+
+    def _find_token(self, digest: str) -> Token | Login | OwnToken | None:
+        return self.tokens.get(digest) or self.logins.get(digest) or self.own_tokens.get(digest)
+
+    def knows_token(self, digest: str) -> bool:
+        """Return True if a token of any kind has this digest."""
+        return self._find_token(digest) is not None
+
+    def is_live(self, token: OwnToken) -> bool:
+        """Return False if a token has ended with one of its ancestors. Expiry does not count."""
+        return not isinstance(self._resolve(Principal(Proof.TOKEN, token.digest)), str)
+
+    def ancestry(self, digest: str) -> list[str]:
+        """Return a token's digest, that of its parent, and so on."""
+        digests = [digest]
+        while (own := self.own_tokens.get(digests[-1])) is not None and own.parent:
+            digests.append(own.parent)
+        return digests
+
+    def expiry_of(self, digest: str) -> float | None:
+        """Return the earliest expiry of a token and its ancestors."""
+        tokens = map(self._find_token, self.ancestry(digest))
+        return min((token.expires_at for token in tokens if token and token.expires_at is not None), default=None)
+
+    def describe_own(self, token: OwnToken, name: str) -> Token:
+        """Return a user's own token in the form of a named one, with its limits as the role and the prefixes."""
+        role: TokenRole = "read" if token.read_only else "write"
+        return Token(name[:255], token.digest, role, token.prefixes, self.expiry_of(token.digest), token.user)
 
     def _user_rights(self, name: str, password_revision: int | None = None) -> Rights | str:
         user = self.users.get(name)
@@ -180,14 +226,19 @@ class AuthState:
         return self._by_user[name]
 
     def describe(self, *, secrets: bool) -> AuthRecords:
-        """Return the records, with the password hashes only if ``secrets``."""
+        """Return the records, with the password hashes only if ``secrets``. Own tokens are named ``USER/NAME``."""
         users = sorted(self.users.records(), key=lambda user: user.name)
+        own = [
+            self.describe_own(each, f"{each.user}/{each.name}")
+            for each in self.own_tokens.records()
+            if self.is_live(each)
+        ]
         return AuthRecords(
             self.enabled,
             self.revision,
             tuple(user if secrets else replace(user, password_hash="") for user in users),
             tuple(sorted(self.roles.records(), key=lambda role: role.name)),
-            tuple(sorted(self.tokens.records(), key=lambda token: (token.name, token.digest))),
+            tuple(sorted((*self.tokens.records(), *own), key=lambda token: (token.name, token.digest))),
             tuple(sorted(self.revoked)),
         )
 

@@ -202,6 +202,8 @@ class AccessControl:
                 name, expires_at = token.name, token.expires_at
             elif (login := auth.logins.get(digest)) is not None:
                 name, expires_at = login.user, login.expires_at
+            elif (own := auth.own_tokens.get(digest)) is not None:
+                name, expires_at = own.user, auth.expiry_of(digest)
         encoded = principal.encode()
         if isinstance(rights := auth.resolve(encoded), str):
             raise AccessDenied(rights, known=False)
@@ -285,6 +287,8 @@ class AccessControl:
             return f"user {principal.name}"
         if (token := self._auth.tokens.get(principal.name) or principal.file_token) is not None:
             return f"token {token.name}"
+        if (own := self._auth.own_tokens.get(principal.name)) is not None:
+            return f"token {own.user}/{own.name}"
         login = self._auth.logins.get(principal.name)
         return f"token {principal.name[:12]}" if login is None else f"user {login.user}"
 

@@ -16,7 +16,7 @@ from typing import Any, Final
 from replica.consensus.interface import Reason, Reject, RejectRequest
 from replica.kv import batches
 from replica.kv.auth.rights import stays_within
-from replica.kv.features import ALL_REQUESTS_LEVEL
+from replica.kv.features import LEVEL_3
 from replica.kv.layout import CorruptState
 from replica.kv.operations import DescribeLease, LeaseDescribed, ListFileTokens, ListLeases, ReadOperation, WhoAmI
 from replica.kv.steps import Steps
@@ -82,7 +82,7 @@ class Reads:
         """Handle the reads of a frame."""
         for read in incoming:
             consistency = read.consistency
-            if self._backend.features.level < ALL_REQUESTS_LEVEL and (refusal := self._check_features(read)):
+            if self._backend.features.level < LEVEL_3 and (refusal := self._check_features(read)):
                 self._refuse_unsupported(stream, read, *refusal)
                 continue
             if (

@@ -11,7 +11,7 @@ from replica.consensus.interface import Command, Reject
 from replica.kv import batches
 from replica.kv import operations as kv
 from replica.kv.auth.rights import has_full_access
-from replica.kv.features import ALL_REQUESTS_LEVEL
+from replica.kv.features import LEVEL_3
 from replica.kv.outcomes import Outcome
 from replica.kv.plain_puts import plain_puts_in
 from replica.node.config import Limits
@@ -123,7 +123,7 @@ class Writes:
 
     def _propose_batch(self, stream: ClientStream, batch: wire.Run) -> None:
         operations, count = batch.operations, batch.count
-        ungated = self._backend.features.level >= ALL_REQUESTS_LEVEL
+        ungated = self._backend.features.level >= LEVEL_3  # commands name their principal, and every put is allowed
         principal = stream.principal if ungated else b""
         payload = batches.pack_payload(batch.acknowledged, operations, principal=principal)
         plain = None

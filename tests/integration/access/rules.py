@@ -54,6 +54,10 @@ OPERATIONS = [
     (LEASES, kv.KeepAlive(LEASE)),
     (WRITE, kv.RevokeLease(LEASE)),
     *((ANY, query) for query in (kv.ListLeases(), kv.GetAuthStatus(), kv.WhoAmI(), kv.AddLogin("1" * 64, 1.0))),
+    *(
+        (ANY, own)
+        for own in (kv.SetOwnPassword(""), kv.ListOwnTokens(), kv.AddOwnToken("x", "3" * 64), kv.RevokeOwnToken("x"))
+    ),
     (ADMIN, kv.Compact(1 << 40)),
     *(
         (ROOT, operation)

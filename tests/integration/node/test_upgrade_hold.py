@@ -9,6 +9,7 @@ from click.testing import CliRunner
 from deploy.members import Members
 from deploy.upgrade_cli import upgrade
 from replica.cli import main
+from replica.kv.features import SUPPORTED_LEVEL
 from replica.storage.data_directory import COMPATIBLE_FORMAT, read_identity
 from replica.wire import typed as wire
 from tests.integration.node.test_feature_level import levels, start_as_old
@@ -89,11 +90,11 @@ async def test_a_hold_on_the_canary_outlasts_restarts_and_the_canary_until_it_is
         assert "synod upgrade release" in cluster.running[4].engine.features.refusal(3, "that")
 
         assert (await command(cluster, "release"))[0] == 0
-        await eventually(lambda: levels(cluster) == {3}, "level 3")
+        await eventually(lambda: levels(cluster) == {SUPPORTED_LEVEL}, "the newest level")
         await replace(cluster, 2, 5)
-        assert (levels(cluster), locked_out(cluster)) == ({3}, [3, 4, 5])
+        assert (levels(cluster), locked_out(cluster)) == ({SUPPORTED_LEVEL}, [3, 4, 5])
         if protocol == "raft":
-            await eventually(lambda: state_of(cluster.running[5]).feature_level == 3, "the log entry")
+            await eventually(lambda: state_of(cluster.running[5]).feature_level == SUPPORTED_LEVEL, "the log entry")
         status, output = await command(cluster, "hold", "--level", "2")
         assert (status, "cannot be held at 2" in output) == (1, True)
 
@@ -111,7 +112,7 @@ async def test_no_replica_locks_out_while_another_adds_a_member(stepped):
         await rounds(stepped)
         assert locked_out(stepped) == []
     await rounds(stepped)
-    assert levels(stepped) == {3}
+    assert levels(stepped) == {SUPPORTED_LEVEL}
 
 
 async def test_a_hold_stops_a_lockout_that_all_members_had_agreed_to(stepped):
@@ -119,9 +120,9 @@ async def test_a_hold_stops_a_lockout_that_all_members_had_agreed_to(stepped):
     agree = upgrader._agreed_level
 
     async def overtaken():
-        assert await agree() == 3
+        assert await agree() == SUPPORTED_LEVEL
         assert (await command(stepped, "hold"))[0] == 0
-        return 3
+        return SUPPORTED_LEVEL
 
     upgrader._agreed_level = overtaken
     await rounds(stepped, 2)
@@ -138,7 +139,7 @@ async def test_a_late_hold_names_the_member_that_has_locked_out_and_keeps_the_le
     status, output = await command(stepped, "hold")
     assert (status, "too late for replica 2" in output) == (1, True)
     assert (levels(stepped), locked_out(stepped)) == ({2}, [2])
-    assert stepped.running[2].engine.features.own == 3
+    assert stepped.running[2].engine.features.own == SUPPORTED_LEVEL
 
 
 async def test_a_lockout_that_is_not_durable_is_not_advertised(stepped, monkeypatch):
@@ -155,9 +156,9 @@ async def test_a_lockout_that_is_not_durable_is_not_advertised(stepped, monkeypa
 async def test_a_member_that_lacks_the_risen_level_is_cut_off_until_it_advertises_it(stepped):
     await rounds(stepped, 1, 2)
     node, late = stepped.running[1], stepped.running[3]
-    node.engine.features.raise_to(3)  # as if replica 3 had been added while the level rose
+    node.engine.features.raise_to(SUPPORTED_LEVEL)  # as if replica 3 had been added while the level rose
     assert not node.links.transport.peers()[3].connected
-    await eventually(lambda: late.engine.features.reported_level == 3, "the refusal")
+    await eventually(lambda: late.engine.features.reported_level == SUPPORTED_LEVEL, "the refusal")
     assert late.engine.features.level == 2
     await late.upgrader.run_round()
     await connected(stepped)

@@ -5,7 +5,7 @@ import pytest
 
 from replica.kv import operations as kv
 from replica.kv.batches import encode_operations, pack_payload
-from replica.kv.features import BASE_KEY_BYTES_MAX, BASE_VALUE_BYTES_MAX
+from replica.kv.features import BASE_KEY_BYTES_MAX, BASE_VALUE_BYTES_MAX, SUPPORTED_LEVEL
 from replica.kv.machine import StateMachine
 from replica.kv.memory import MemoryStore
 from replica.node.peers.features import FeatureGate
@@ -21,7 +21,7 @@ def gate_of(*members):
 
 
 def test_a_replica_that_is_alone_has_its_own_level():
-    assert gate_of(1).level == 3
+    assert gate_of(1).level == SUPPORTED_LEVEL
 
 
 def test_a_local_store_at_an_earlier_level_says_how_to_raise_it():
