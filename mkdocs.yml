@@ -64,6 +64,7 @@ nav:
           - how-to/local-reads.md
           - how-to/disks.md
           - how-to/security.md
+          - how-to/teams.md
           - how-to/monitoring.md
           - how-to/troubleshooting.md
           - how-to/large-requests.md

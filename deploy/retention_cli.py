@@ -68,8 +68,8 @@ def _has_old_metadata(target: ClusterTarget) -> bool:
     from deploy.embedded_stores import find_store
     from replica.client import SynodError, connect
     from replica.metadata import Metadata
-    from replica.metadata.storage.database import PREFIX
     from replica.metadata.storage.keys import Keys
+    from replica.teams import environment_prefix
 
     if url := target.embedded_store():
         find_store(url)
@@ -82,7 +82,8 @@ def _has_old_metadata(target: ClusterTarget) -> bool:
             tls_key=access.key,
             token=access.token,
         ) as store:
-            exists = store.get(Keys(PREFIX).layout) is not None
-            return exists and "history" in Metadata(store).upgrade(dry_run=True).steps
+            prefix = environment_prefix()
+            exists = store.get(Keys(prefix).layout) is not None
+            return exists and "history" in Metadata(store, prefix=prefix).upgrade(dry_run=True).steps
     except SynodError as error:
         raise click.ClickException(f"cannot check the metadata's layout: {error}") from None

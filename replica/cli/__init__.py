@@ -45,6 +45,7 @@ CORE_COMMANDS: Mapping[str, str] = MappingProxyType(
         "serve": "replica.cli.serve:serve",
         "simulate": "replica.cli.simulate:simulate",
         "status": "replica.cli.status:status",
+        "team": "replica.cli.team:team",
         "txn": "replica.cli.txn:txn",
         "user": "replica.cli.auth:user",
         "version": "replica.cli.version:version",
@@ -57,7 +58,7 @@ _SECTIONS = {
     "Keys": ("put", "get", "range", "delete", "add", "txn", "watch", "lease", "lock"),
     "Cluster": ("cluster", "status", "top", "serve", "format", "member", "leader", "drain", "protocol", "upgrade"),
     "Cluster data": ("backup", "restore", "recover", "migrate", "verify", "inspect", "compact", "retention", "defrag"),
-    "Cluster security": ("certs", "auth", "user", "role", "token"),
+    "Cluster security": ("certs", "auth", "team", "user", "role", "token"),
     "Machine learning": ("console", "md", "data", "demo"),
     "Lab": ("advise", "bench", "model", "simulate", "check"),
 }

@@ -1,4 +1,4 @@
-"""Warnings about unknown `SYNOD_*` environment variables, which are usually typos.
+"""The commands' `SYNOD_*` environment variables, and warnings about unknown ones, which are usually typos.
 
 Kubernetes injects variables named after each service into every container. Those of a service called ``synod`` look
 like ours, and are ignored.
@@ -10,6 +10,11 @@ import difflib
 import re
 from collections.abc import Iterable
 from typing import Final
+
+import click
+from click.core import ParameterSource
+
+from replica.teams import environment_prefix
 
 PREFIX: Final = "SYNOD_"
 
@@ -28,6 +33,7 @@ CLI_VARIABLES: Final = frozenset(
         "SYNOD_LOCK_TOKEN",
         "SYNOD_OFFLINE",
         "SYNOD_PASSWORD",
+        "SYNOD_PREFIX",
         "SYNOD_SPOOL",
         "SYNOD_TLS_AUTHORITY",
         "SYNOD_TLS_CERTIFICATE",
@@ -44,6 +50,12 @@ _TOOL_VARIABLE: Final = re.compile(r"SYNOD_(?:IMAGE|BASE|TEST_\w+)")
 _SERVICE_VARIABLE: Final = re.compile(
     r"SYNOD_(?:\w+_)?(?:SERVICE_HOST|SERVICE_PORT(?:_\w+)?|PORT(?:_\d+_(?:TCP|UDP|SCTP)(?:_(?:PROTO|PORT|ADDR))?)?)"
 )
+
+
+def select_prefix(context: click.Context, option: click.Parameter, prefix: str) -> str:
+    """The callback of ``--prefix``: unless it is given, ``SYNOD_PREFIX`` replaces its default."""
+    is_default = context.get_parameter_source(option.name or "") is ParameterSource.DEFAULT
+    return environment_prefix(prefix) if is_default else prefix
 
 
 def unknown_variable_warnings(names: Iterable[str]) -> list[str]:

@@ -14,7 +14,7 @@ from replica.metadata.bulk_load import Load
 from replica.metadata.delegation import facade
 from replica.metadata.errors import WrongState
 from replica.metadata.model import Change, Kind, Promotion, Ref
-from replica.metadata.storage.database import PREFIX
+from replica.metadata.storage.database import PREFIX, select_prefix
 from replica.metadata.storage.keys import Keys
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.sync_run import SyncRun
@@ -79,7 +79,7 @@ class Metadata:
 
     def __init__(self, store: Store, *, prefix: str = PREFIX, actor: str | None = None) -> None:
         self.store = store
-        self._prefix = prefix
+        self._prefix = prefix = select_prefix(prefix)
         self._actor = actor
         self._async: AsyncMetadata | None = None
         Keys(prefix)  # reject an invalid prefix now rather than at the first call

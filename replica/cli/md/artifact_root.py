@@ -41,7 +41,9 @@ def root(*, location: str | None, consoles: tuple[str, ...], clear: bool, as_jso
         db = Database(store, prefix=connection["prefix"])
         await db.revision()
         if clear or location or consoles:
-            await db.artifact_root.record(RootRecord() if clear else await _new(db.artifact_root, location, consoles))
+            await db.artifact_root.record(
+                RootRecord() if clear else await new_record(db.artifact_root, location, consoles)
+            )
         return await db.artifact_root.recorded() or RootRecord()
 
     try:
@@ -57,7 +59,7 @@ def root(*, location: str | None, consoles: tuple[str, ...], clear: bool, as_jso
         click.echo(f"console  {url}")
 
 
-async def _new(locator: RootLocator, location: str | None, consoles: tuple[str, ...]) -> RootRecord:
+async def new_record(locator: RootLocator, location: str | None, consoles: tuple[str, ...]) -> RootRecord:
     """Return the record for a command's arguments, after asking the consoles that this machine reaches."""
     import asyncio
 

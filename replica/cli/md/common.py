@@ -13,6 +13,7 @@ from click.core import ParameterSource
 from click.decorators import FC
 
 from replica.cli.connection import connection_options, open_store
+from replica.cli.environment import select_prefix
 from replica.cli.exit_status import NOT_FOUND, USAGE, exit_on_error, fail
 from replica.cli.local_store import with_local_default
 from replica.cli.status import table
@@ -24,7 +25,11 @@ if TYPE_CHECKING:
 VALUE_CHARACTERS_MAX: Final = 40
 
 prefix_option = click.option(
-    "--prefix", default="md/", show_default=True, metavar="TEXT", help="Key prefix of the metadata."
+    "--prefix",
+    default="md/",
+    callback=select_prefix,
+    metavar="TEXT",
+    help="Key prefix of the metadata.  [default: md/, or the team or prefix in SYNOD_PREFIX]",
 )
 at_option = click.option("--at", type=click.IntRange(min=1), metavar="REVISION", help="Read at this revision.")
 kind_option = click.option("--kind", type=click.Choice(["artifact", "execution", "context"]), help="Only this kind.")

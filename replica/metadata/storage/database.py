@@ -41,6 +41,7 @@ from replica.metadata.storage.past_states import record_past_states
 from replica.metadata.storage.reads import FETCHES_MAX, ReadSet, compacted_as_stale, read_keys, read_snapshot
 from replica.metadata.storage.serials import SerialAllocator
 from replica.metadata.storage.transaction import OPERATIONS_MAX, TransactionBuilder
+from replica.teams import environment_prefix
 
 R = TypeVar("R")
 
@@ -53,7 +54,21 @@ RESENDS: Final = 4
 PAUSE_FIRST_S: Final = 0.001
 PAUSE_MAX_S: Final = 0.1
 
-PREFIX: Final = "md/"
+
+class _DefaultPrefix(str):
+    """Tells the default of an argument from the same text, which the environment must not override."""
+
+    __slots__ = ()
+
+
+PREFIX: Final[str] = _DefaultPrefix("md/")
+"""The default of every ``prefix`` argument. ``SYNOD_PREFIX`` replaces it."""
+
+
+def select_prefix(prefix: str) -> str:
+    """Return the prefix that an argument selects."""
+    return environment_prefix() if isinstance(prefix, _DefaultPrefix) else prefix
+
 
 _records = msgspec.msgpack.Decoder(AuditRecord)
 
@@ -82,6 +97,7 @@ class Database:
 
     def __init__(self, store: AsyncStore, *, prefix: str = PREFIX, actor: str | None = None) -> None:
         self.store = store
+        prefix = select_prefix(prefix)
         self.keys = Keys(prefix)
         self.artifact_root = RootLocator(store, prefix)
         self.actor = as_text("an actor", actor) if actor is not None else _default_actor()

@@ -1,0 +1,197 @@
+"""`synod team`: creates the roles, the metadata store and the place for files of a team (`replica.teams`)."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from replica.cli.auth import Report, auth_command, print_report
+from replica.cli.connection import connection_options, open_store
+from replica.cli.exit_status import EXIT_STATUS_HELP, exit_on_error
+from replica.cli.summaries import SummaryGroup
+from replica.teams import NAME_CHARACTERS_MAX, is_team_name, team_of_role, team_prefix, team_roles, teams_of
+
+if TYPE_CHECKING:
+    from replica.client import AsyncStore, Auth
+    from replica.kv.artifact_roots import RootRecord
+    from replica.kv.auth.records import AuthRecords
+
+PASSWORD_BYTES: Final = 15
+
+
+@click.group(cls=SummaryGroup)
+def team() -> None:
+    """Give each team a metadata store of its own, and manage its members."""
+
+
+@team.command(epilog=EXIT_STATUS_HELP)
+@click.argument("names", nargs=-1, required=True, metavar="NAME...")
+@click.option("--artifacts", metavar="DIRECTORY|URL", help="The artifact root.  [default: that of the store md/]")
+@click.option("--console", "consoles", multiple=True, metavar="URL", help="A console that serves it; repeatable.")
+@connection_options
+def add(
+    names: tuple[str, ...], artifacts: str | None, consoles: tuple[str, ...], as_json: bool, **connection: Any
+) -> None:
+    """Create teams: for each a key prefix, a place for files, and the roles NAME-read and NAME-write.
+
+    Repeating it changes nothing, except to record the place that --artifacts or --console names.
+    """
+    from replica.cli.md.artifact_root import new_record
+    from replica.metadata.storage.artifact_root import RootLocator
+
+    for name in names:
+        if not is_team_name(name):
+            problem = f"{name!r} is not 1 to {NAME_CHARACTERS_MAX} lowercase letters, digits and hyphens"
+            raise click.BadParameter(problem, param_hint="NAME")
+    facts, lines = [], []
+    with exit_on_error(as_json=as_json), open_store(**connection) as store:
+        _check_roles(store.auth.describe(), names)
+        root = None
+        if artifacts or consoles:
+            root = store.call(lambda inner: new_record(RootLocator(inner, team_prefix(names[0])), artifacts, consoles))
+        for name in names:
+            _add_roles(store.auth, name)
+            recorded = store.call(partial(_add_store, name=name, root=root))
+            roles, place = list(team_roles(name)), recorded and recorded.root
+            facts.append({"name": name, "prefix": team_prefix(name), "roles": roles, "artifacts": place})
+            lines.append(
+                f"team {name}: prefix {team_prefix(name)}, roles {' and '.join(roles)}, files {place or 'private'}"
+            )
+        is_open = not store.auth.whoami().required
+    if not all(each["artifacts"] for each in facts):
+        click.echo("Warning: members cannot share files yet: repeat this with --console URL", err=True)
+    if is_open:
+        click.echo("Warning: every client may read and change these teams' data until `synod auth enable`", err=True)
+    print_report((facts, lines), as_json=as_json)
+
+
+def _check_roles(records: AuthRecords, names: tuple[str, ...]) -> None:
+    """Refuse to take over a role that was made for something else: its users and the team would gain rights."""
+    from replica.client import AuthChangeFailed
+    from replica.kv.operations import AuthFailure
+
+    wanted = {role for name in names for role in team_roles(name)}
+    held = {role for user in records.users for role in user.roles}
+    for role in records.roles:
+        if role.name in wanted and not team_of_role(role) and (role.permissions or role.name in held):
+            problem = f"the role '{role.name}' exists and is not a team's: choose another name for the team"
+            raise AuthChangeFailed(problem, AuthFailure.ROLE_EXISTS)
+
+
+def _add_roles(cluster: Auth, name: str) -> None:
+    from replica.kv.operations import AuthFailure
+
+    granted = {role.name: role.permissions for role in cluster.describe().roles}
+    for role, permission in team_roles(name).items():
+        if permission not in granted.get(role, ()):
+            with _tolerating(AuthFailure.ROLE_EXISTS):
+                cluster.add_role(role)
+            cluster.grant_permission(role, permission.access, prefix=permission.key)
+
+
+async def _add_store(store: AsyncStore, name: str, root: RootRecord | None) -> RootRecord | None:
+    """Initialize a team's metadata store, which a reader could not, and return the record of its artifact root."""
+    from replica.metadata.storage.database import Database
+
+    db = Database(store, prefix=team_prefix(name))
+    await db.open()
+    if not db.artifact_root.is_cluster:
+        return None
+    if root is None and await db.artifact_root.recorded() is None:
+        root = await Database(store, prefix="md/").artifact_root.recorded()
+    if root is not None:
+        await db.artifact_root.record(root)
+    return await db.artifact_root.recorded()
+
+
+@contextmanager
+def _tolerating(code: str) -> Iterator[None]:
+    from replica.client import AuthChangeFailed
+
+    try:
+        yield
+    except AuthChangeFailed as error:
+        if error.code != code:
+            raise
+
+
+@team.command("add-member", epilog=EXIT_STATUS_HELP)
+@click.argument("name")
+@click.argument("users", nargs=-1, required=True, metavar="USER...")
+@click.option("--read-only", is_flag=True, help="They may read, but not write.")
+@connection_options
+def add_member(name: str, users: tuple[str, ...], read_only: bool, as_json: bool, **connection: Any) -> None:
+    """Add users to a team, or change what they may do. A new user gets a password, which is printed once."""
+    reader, writer = team_roles(name)
+    role, other = (reader, writer) if read_only else (writer, reader)
+    facts: list[dict[str, Any]] = []
+    with exit_on_error(as_json=as_json), open_store(**connection) as store:
+        held = {user.name: user.roles for user in _require_team(store.auth, name).users}
+        try:
+            for user in dict.fromkeys(users):
+                password = None if user in held else secrets.token_urlsafe(PASSWORD_BYTES)
+                if password is not None:
+                    store.auth.add_user(user, password)
+                facts.append(member := {"user": user, "role": None, "password": password})
+                store.auth.grant_role(user, role)
+                if other in held.get(user, ()):
+                    store.auth.revoke_role(user, other)
+                member["role"] = role
+        finally:  # a password that has been set must not get lost in a later error
+            if facts:
+                print_report((facts, map(_describe_member, facts)), as_json=as_json)
+
+
+def _describe_member(member: dict[str, Any]) -> str:
+    password = f", password {member['password']}" if member["password"] else ""
+    return f"{member['user']}: {member['role'] or 'not added'}{password}"
+
+
+@auth_command(team, "remove-member")
+@click.argument("name")
+@click.argument("users", nargs=-1, required=True, metavar="USER...")
+def remove_member(cluster: Auth, name: str, users: tuple[str, ...]) -> Report:
+    """Take a team's roles from users, and so from their tokens. The users remain."""
+    from replica.client import AuthChangeFailed
+    from replica.kv.operations import AuthFailure
+
+    held = {user.name: team_roles(name).keys() & user.roles for user in _require_team(cluster, name).users}
+    if strangers := [user for user in users if not held.get(user)]:
+        raise AuthChangeFailed(f"'{strangers[0]}' is no member of the team '{name}'", AuthFailure.ROLE_NOT_GRANTED)
+    for user in dict.fromkeys(users):
+        for role in sorted(held[user]):
+            cluster.revoke_role(user, role)
+    return {"team": name, "removed": users}, [f"{user} removed from {name}" for user in users]
+
+
+def _require_team(cluster: Auth, name: str) -> AuthRecords:
+    from replica.client import AuthChangeFailed
+    from replica.kv.operations import AuthFailure
+
+    records = cluster.describe()
+    if sum(team_of_role(role) == name for role in records.roles if name) < len(team_roles(name)):
+        raise AuthChangeFailed(f"there is no team '{name}': run `synod team add` first", AuthFailure.ROLE_UNKNOWN)
+    return records
+
+
+@team.command("list", epilog=EXIT_STATUS_HELP)
+@connection_options
+def list_teams(as_json: bool, **connection: Any) -> None:
+    """List your teams; for an administrator, all of them with their members."""
+    facts, lines = [], []
+    with exit_on_error(as_json=as_json), open_store(**connection) as store:
+        rights = store.auth.whoami().rights
+        users = store.auth.describe().users if rights.admin and rights.writable.covers(b"", b"") else None
+        for name in store.call(teams_of):
+            members = {
+                access: [user.name for user in users or () if role in user.roles]
+                for access, role in zip(("readers", "writers"), team_roles(name), strict=True)
+            }
+            facts.append({"name": name, "prefix": team_prefix(name), **({} if users is None else members)})
+            lines += [name, *(f"  {access}: {', '.join(names)}" for access, names in members.items() if names)]
+    print_report((facts, lines), as_json=as_json)

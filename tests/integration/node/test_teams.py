@@ -1,0 +1,114 @@
+"""Teams, and users' own passwords and tokens, through the commands of a real replica."""
+
+import json
+import shlex
+
+import pytest
+from click.testing import CliRunner
+
+import synod
+from replica.cli import main
+from replica.client.auth import AsyncAuth
+from replica.kv.auth.records import Level
+from replica.kv.auth.rights import token_rights
+from replica.kv.operations import Identity
+from replica.teams import teams_of
+from tests.support.nodes import shared_nodes
+
+
+@pytest.fixture
+def cluster(tmp_path, monkeypatch):
+    """Return a function that runs a command, by default as the administrator."""
+    with shared_nodes(tmp_path, 1) as endpoints:
+        monkeypatch.setenv("SYNOD_HOME", str(tmp_path / "home"))
+        monkeypatch.setenv("SYNOD_ENDPOINTS", endpoints)
+        with synod.connect(endpoints, timeout_s=60) as store:
+            store.auth.add_user("root")
+            store.auth.grant_role("root", "root")
+            monkeypatch.setenv("SYNOD_TOKEN", store.auth.create_token("admin", user="root"))
+
+        def run(line, stdin=None, *, status=0, **variables):
+            environment = {f"SYNOD_{name.upper()}": value for name, value in variables.items()}
+            result = CliRunner().invoke(main, [*shlex.split(line), "--timeout=60", "--json"], stdin, environment)
+            assert result.exit_code == status, (result.output, result.exception)
+            return result.output if status else json.loads(result.stdout)
+
+        run("auth enable")
+        yield run
+
+
+def test_members_work_in_their_own_team_with_credentials_of_their_own(cluster, tmp_path, monkeypatch):
+    (tmp_path / "root").mkdir()
+    cluster(f"md root {tmp_path / 'root'}")
+    added = cluster("team add vision speech")
+    assert added == cluster("team add vision speech")
+    assert {team["artifacts"] for team in added} == {f"{(tmp_path / 'root').as_uri()}/"}
+    (ada,) = cluster("team add-member vision ada")
+    assert cluster("team add-member speech ada --read-only") == [
+        {"user": "ada", "role": "speech-read", "password": None}
+    ]
+    assert [(team["name"], team["readers"], team["writers"]) for team in cluster("team list")] == [
+        ("speech", ["ada"], []),
+        ("vision", [], ["ada"]),
+    ]
+
+    cluster("auth passwd ada --password-stdin", "wrong\nmine\n", status=5)
+    cluster("auth passwd ada --password-stdin", f"{ada['password']}\nmine\n")
+    token = cluster("auth create-token laptop --user ada --password-stdin", "mine\n")["token"]
+    reader = cluster("auth create-token serving --read-only --days 1", token=token)["token"]
+    assert [(each["name"], each["role"], "expires" in each) for each in cluster("auth tokens", token=token)] == [
+        ("laptop", "write", False),
+        ("serving", "read", True),
+    ]
+    assert [team["name"] for team in cluster("team list", token=token)] == ["speech", "vision"]
+
+    with monkeypatch.context() as member:
+        member.setenv("SYNOD_TOKEN", token)
+        member.setenv("SYNOD_PREFIX", "vision")
+        (tmp_path / "weights").write_text("of vision")
+        with synod.start_run("first") as run:
+            run.log_model(tmp_path / "weights", "net")
+        member.setenv("SYNOD_TOKEN", reader)
+        assert synod.download("net@1").read_text() == "of vision"
+        with pytest.raises(synod.PermissionDenied):
+            synod.set_alias("net@production", 1)
+        with pytest.raises(synod.PermissionDenied):
+            synod.download("net@1", prefix="md/")
+    assert "first" in str(cluster("md runs", token=reader, prefix="teams/vision/md/"))
+    assert "first" not in str(cluster("md runs", token=reader, prefix="speech"))
+    cluster("md runs --prefix md/", token=reader, prefix="vision", status=5)
+
+    assert "can only be revoked" in cluster("token --name ada/serving --rotate", status=5)
+    cluster("team remove-member vision ada")
+    cluster("md runs", token=reader, prefix="vision", status=5)
+    cluster("auth revoke-token laptop", token=token)
+    cluster("md runs", token=reader, prefix="speech", status=5)
+
+
+def test_mistakes_change_nothing(cluster):
+    cluster("role add old-read")
+    cluster("role grant-permission old-read read secret")
+    assert "not a team's" in cluster("team add new old", status=5)
+    assert "lowercase" in cluster("team add new Vision/", status=2)
+    assert "no team 'new'" in cluster("team add-member new ada", status=5)
+    assert (cluster("team list"), len(cluster("user list"))) == ([], 1)
+
+
+@pytest.mark.parametrize(
+    ("prefixes", "teams"),
+    [
+        ([], ["a", "a-b", "c"]),
+        (["teams/a"], ["a", "a-b"]),
+        (["teams/a/md/", "teams/c/md/o/", "md/"], ["a"]),
+        (["md/"], []),
+    ],
+)
+async def test_a_credential_finds_the_teams_that_it_may_read(prefixes, teams, monkeypatch):
+    async def whoami(_self):
+        return Identity(0, token_rights("reader", Level.READ, map(str.encode, prefixes)))
+
+    monkeypatch.setattr(AsyncAuth, "whoami", whoami)
+    async with synod.connect_async("memory:") as store:
+        for key in ("teams/a/md/layout", "teams/a-b/md/layout", "teams/b", "teams/c/md/layout", "teams/D/md/layout"):
+            await store.put(key, "")
+        assert await teams_of(store) == teams
