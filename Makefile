@@ -177,6 +177,9 @@ endef
 # replica/__init__.py has the version.
 $(VENV)/.stamp-%: pyproject.toml replica/__init__.py
 	$(call environment,$(VENV),$(PYTHON))
+	@[ "$$(uname -sm)" != "Linux aarch64" ] || command -v cc >/dev/null || { \
+		echo "hdrhistogram has no wheel for ARM64 Linux and needs a C compiler; on Debian and Ubuntu: apt install gcc python3-dev" >&2; \
+		exit 1; }
 	@echo "Installing Synod into $(VENV) (the first time this takes a minute or two)"
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --editable ".[$(EXTRAS_$*)]"
 	@touch $@

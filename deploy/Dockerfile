@@ -9,7 +9,7 @@ ARG BASE=python:3.14-slim-bookworm
 
 # Only the requirements of pyproject.toml, so that other edits to it do not install them again.
 FROM ${BASE} AS requirements
-ARG EXTRAS=console,etcd,load,traces
+ARG EXTRAS=certs,console,data,etcd,load,postgresql,s3,traces
 COPY pyproject.toml /
 RUN mkdir /requirements && python3 -c "import sys, tomllib; \
 toml = tomllib.load(open('/pyproject.toml', 'rb')); \
@@ -22,10 +22,16 @@ ENV PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_NO_CACHE_DIR=1 PIP_ROOT_USER_ACTION=igno
 COPY --from=requirements /requirements /requirements
 # The pattern may match nothing; COPY needs one source that exists.
 COPY LICENSE deploy/wheel[s] /wheels/
+# A dependency without a wheel, such as hdrhistogram on ARM64, is compiled. The compiler stays in this stage.
 RUN if ls /wheels/*.whl >/dev/null 2>&1; then export PIP_NO_INDEX=1 PIP_FIND_LINKS=/wheels; fi \
     && python3 -m venv --without-pip /opt/synod \
-    && python3 -m pip --python /opt/synod/bin/python install --requirement /requirements/run \
-    && python3 -m pip --python /opt/synod/bin/python install --requirement /requirements/build --target /backend \
+    && pip_install() { python3 -m pip --python /opt/synod/bin/python install "$@"; } \
+    && if ! pip_install --only-binary :all: --requirement /requirements/run; then \
+        echo "Not every dependency has a wheel for $(uname -m): compiling the others" \
+        && { command -v gcc || { apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev; }; } \
+        && pip_install --prefer-binary --requirement /requirements/run; \
+    fi \
+    && pip_install --requirement /requirements/build --target /backend \
     && mv /opt/synod /dependencies
 
 FROM dependencies AS package
@@ -45,7 +51,7 @@ RUN command -v tc >/dev/null \
     || (apt-get update && apt-get install -y --no-install-recommends iproute2 && rm -rf /var/lib/apt/lists/*)
 RUN groupadd --system --gid 10001 synod \
     && useradd --system --uid 10001 --gid synod --home-dir /data --shell /usr/sbin/nologin synod \
-    && install -d -o synod -g synod -m 0750 /data /artifacts
+    && install -d -o synod -g synod -m 0750 /data /artifacts /certs
 COPY --from=dependencies /dependencies /opt/synod
 ENV PATH=/opt/synod/bin:$PATH PYTHONUNBUFFERED=1
 USER synod

@@ -6,6 +6,7 @@ issued. Keys are readable only by their owner.
 - A replica certificate names ``replica-N.synod``, which peers verify (`replica.transport.security`), and the hosts that
   clients connect to. It is valid for both server and client authentication, because peers are both.
 - A client certificate has the client's name as its common name. It cannot be used to impersonate a replica.
+- A server certificate, such as a console's, is a client certificate that also names hosts.
 
 Issuing is idempotent unless a renewal is requested; renewed files are picked up without a restart. This is no
 substitute for a managed CA: read access to ``authority.key`` allows impersonating any replica or client.
@@ -92,30 +93,33 @@ class CertificateAuthority:
 
     def hosts_of(self, replica: int) -> list[str]:
         """Return the hosts in a replica's certificate; none if it has no certificate. Raises `CertificateError`."""
-        from cryptography import x509
+        return [name for name in self._alternative_names(f"replica-{replica}") if name != replica_name(replica)]
 
-        if not self._path(f"replica-{replica}", "pem").exists():
-            return []
-        values = (extension.value for extension in self._read(f"replica-{replica}").extensions)
-        names = [
-            str(name.value) for value in values if isinstance(value, x509.SubjectAlternativeName) for name in value
-        ]
-        return [name for name in names if name != replica_name(replica)]
-
-    def client(self, name: str, *, renew: bool = False) -> CertificateFiles:
-        """Issue a client certificate. Raises `CertificateError` if ``name`` is invalid."""
+    def client(self, name: str, *, renew: bool = False, hosts: Sequence[str] = ()) -> CertificateFiles:
+        """Issue a client certificate; with ``hosts``, which a renewal keeps, a server's. Raises `CertificateError`."""
         if not name or not all(each.isalnum() or each in "-_." for each in name) or name.startswith("."):
             raise CertificateError(f"{name!r} is not a valid client name: use letters, digits, '-', '_' and '.'")
         if len(name.encode()) > NAME_BYTES_MAX:
             raise CertificateError(f"{name!r} is too long for a certificate: at most {NAME_BYTES_MAX} bytes")
         if name == AUTHORITY or name.startswith("replica-"):
             raise CertificateError(f"{name!r} is reserved for the CA or a replica")
-        return self._issue(name, [], server=False, renew=renew)
+        if any(re.fullmatch(r"replica-\d+\.synod", host) for host in hosts):
+            raise CertificateError(f"{name!r} cannot have a replica's name among its hosts")
+        hosts = [*(self._alternative_names(name) if renew else ()), *hosts]
+        return self._issue(name, hosts, server=bool(hosts), renew=renew)
 
     # -------------------------------------------------------------------------------------------------------- internal
 
     def _path(self, name: str, kind: str) -> Path:
         return self.directory / f"{name}.{kind}"
+
+    def _alternative_names(self, name: str) -> list[str]:
+        from cryptography import x509
+
+        if not self._path(name, "pem").exists():
+            return []
+        values = (extension.value for extension in self._read(name).extensions)
+        return [str(each.value) for value in values if isinstance(value, x509.SubjectAlternativeName) for each in value]
 
     def _read(self, name: str) -> x509.Certificate:
         from cryptography import x509

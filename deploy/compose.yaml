@@ -10,7 +10,7 @@
 #
 #     docker compose --profile observe up        # Prometheus at 127.0.0.1:9090, Grafana at 127.0.0.1:3000 as well
 #
-# There is neither TLS nor a password: ports are published on the loopback address only.
+# There is neither TLS nor a password: ports are published on the loopback address only. compose.tls.yaml adds TLS.
 
 x-synod: &synod
   image: ${SYNOD_IMAGE:-synod:local}
@@ -73,15 +73,7 @@ services:
     ports: ["127.0.0.1:${CONSOLE_PORT:-8400}:8400"]
     volumes: ["artifacts:/artifacts"]
     healthcheck: # the image's check is for a replica
-      test:
-        - CMD
-        - python3
-        - -c
-        - |
-          from http.client import HTTPConnection
-          console = HTTPConnection("127.0.0.1", 8400)
-          console.request("GET", "/health")
-          assert console.getresponse().status == 200
+      test: ["CMD", "python3", "/opt/synod/health.py", "--console", "127.0.0.1:8400"]
 
   prometheus:
     image: ${PROMETHEUS_IMAGE:-prom/prometheus:v3.5.0}

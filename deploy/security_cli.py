@@ -24,6 +24,7 @@ from replica.passwords import hash_token
 from replica.textfiles import TextFileError, read_text
 
 TOKEN_BYTES = 32
+LOOPBACK = ("localhost", "127.0.0.1", "::1")
 DAYS_MAX = 36_500
 """The CA certificate is valid ten times as long, and years have four digits."""
 _DURATION = re.compile(r"0*([1-9]\d*)([mhd])")
@@ -37,9 +38,10 @@ _UNITS = {"m": "minutes", "h": "hours", "d": "days"}
 )
 @click.option("--replicas", "count", type=click.IntRange(min=1), metavar="N", help="Issue for replicas 1 to N.")
 @click.option(
-    "--host", "hosts", multiple=True, help="A name or address of the replicas.  [default: localhost, 127.0.0.1, ::1]"
+    "--host", "hosts", multiple=True, help="A name or address of the servers.  [default: localhost, 127.0.0.1, ::1]"
 )
 @click.option("--client", "clients", multiple=True, metavar="NAME", help="Issue for a client.")
+@click.option("--server", "servers", multiple=True, metavar="NAME", help="Issue for another server, such as a console.")
 @click.option("--days", type=click.IntRange(1, DAYS_MAX), default=DAYS, show_default=True, help="Days of validity.")
 @click.option("--renew", is_flag=True, help="Replace existing certificates; replicas reload them automatically.")
 def certs(
@@ -51,6 +53,7 @@ def certs(
     clients: tuple[str, ...],
     days: int,
     renew: bool,
+    servers: tuple[str, ...] = (),
 ) -> None:
     """Issue certificates in DIRECTORY, creating a certificate authority (CA) there if necessary.
 
@@ -63,16 +66,17 @@ def certs(
     wanted = sorted({*replicas, *(range(1, count + 1) if count else ())})
     try:
         authority = CertificateAuthority(folder, days=days)
-        if renew and not (wanted or clients):
+        if renew and not (wanted or clients or servers):
             wanted, names = authority.issued()
             clients = tuple(names)
         known = {replica: authority.hosts_of(replica) for replica in wanted}
         added = [canonical_host(host) for host in hosts]
         issued = []
         for replica, kept in known.items():
-            issued.append(authority.replica(replica, kept + added or ("localhost", "127.0.0.1", "::1"), renew=renew))
+            issued.append(authority.replica(replica, kept + added or LOOPBACK, renew=renew))
             if kept and not renew and (missing := [host for host in added if host not in kept]):
                 click.echo(f"Warning: replica-{replica} lacks {', '.join(missing)}; --renew adds hosts", err=True)
+        issued += [authority.client(each, renew=renew, hosts=added or LOOPBACK) for each in servers]
         issued += [authority.client(each, renew=renew) for each in clients]
     except CertificateError as error:
         raise click.ClickException(str(error)) from None

@@ -191,6 +191,7 @@ PEERS = {
         ("kubernetes-server==1.34.3", "kubernetes-client==1.34.3"),
         ("kube-apiserver", "kube-controller-manager", "kubectl", "kubelet", "kube-scheduler", "kube-proxy"),
     ),
+    "helm": Peer(install_from_conda_forge, ("kubernetes-helm==4.2.0",), ("helm",)),
     "s3": Peer(install_from_conda_forge, ("seaweedfs==4.18",), ("weed",)),
     "mlflow": Peer(
         install_from_pypi,
@@ -213,6 +214,7 @@ PEERS = {
     ),
     "postgresql": Peer(install_from_conda_forge, ("postgresql==18.6",), default=False),
     "traefik": Peer(install_from_conda_forge, ("traefik==3.7.1",), ("traefik",), default=False),
+    "compose": Peer(install_from_conda_forge, ("docker-compose==5.5.1",), ("docker-compose",), default=False),
     "coredns": Peer(install_from_conda_forge, ("coredns==1.8.4",), ("coredns",), default=False),
 }
 

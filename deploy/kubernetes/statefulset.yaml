@@ -84,23 +84,25 @@ spec:
               containerPort: 7101
             - name: metrics
               containerPort: 7201
+          # The probes use the metrics listener, because a kubelet's gRPC probe cannot speak TLS.
           startupProbe: # opening and checking a large store can be slow
-            grpc:
-              port: 7001
-              service: alive
+            httpGet:
+              path: /livez
+              port: metrics
             periodSeconds: 2
             timeoutSeconds: 3
             failureThreshold: 150
           livenessProbe: # checks that the event loop responds; a restart would not fix a missing leader
-            grpc:
-              port: 7001
-              service: alive
+            httpGet:
+              path: /livez
+              port: metrics
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
-            grpc:
-              port: 7001
+            httpGet:
+              path: /readyz
+              port: metrics
             periodSeconds: 5
             timeoutSeconds: 3
           resources:

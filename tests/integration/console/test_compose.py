@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
 import shlex
 import shutil
+import ssl
 import subprocess
 import time
 
@@ -15,6 +17,7 @@ import pytest
 from deploy.drivers.base import free_ports
 from deploy.image import SOURCES
 from deploy.members import Members
+from replica.client import SynodError, connect
 from tests.support.containers import PROJECT, collect_wheels, engine, image_skip_reason
 from tests.support.docs import shell_blocks
 from tests.support.mlflow import mlflow_python, run_script
@@ -50,12 +53,12 @@ def compose_program(major):
 class Project:
     """A Compose project on free ports, with an image tag of its own."""
 
-    def __init__(self, program, checkout):
+    def __init__(self, program, checkout, *files):
         *replicas, console = free_ports(4)
         self.name = f"synod-test-{console}"
         self.endpoints = [f"127.0.0.1:{port}" for port in replicas]
         self.url = f"http://127.0.0.1:{console}"
-        self._command = [*program, "-p", self.name]
+        self._command = [*program, "-p", self.name, *(f"--file={name}" for name in files)]
         self._directory = checkout / "deploy"
         self._environment = {**os.environ, "SYNOD_IMAGE": self.name, "CONSOLE_PORT": str(console)}
         self._environment |= {f"REPLICA_{number}_PORT": str(port) for number, port in enumerate(replicas, 1)}
@@ -99,10 +102,15 @@ def checkout(tmp_path_factory):
 
 @pytest.fixture(scope="module", params=[1, 2], ids=["docker-compose 1", "compose 2"])
 def project(request, checkout):
-    made = Project(compose_program(request.param), checkout)
-    try:
+    with removing(Project(compose_program(request.param), checkout)) as made:
         made.output = made("up", "-d")
         made.wait_healthy()
+        yield made
+
+
+@contextlib.contextmanager
+def removing(made):
+    try:
         yield made
     finally:
         made("down", "--volumes")
@@ -160,3 +168,23 @@ def test_a_backup_is_restored_with_the_manuals_commands(project):
     project("exec", "-T", "replica-1", "synod", "put", "drill", "lost", "--timeout", "60")
     project.script(shell_blocks("how-to/backup.md", "Restore with Compose")[0])
     assert "kept" in project("exec", "-T", "replica-2", "synod", "get", "drill", "--timeout", "60")
+
+
+@pytest.mark.parametrize("mutual", [False, True], ids=["TLS", "mutual TLS"])
+def test_up_waits_for_healthy_containers_with_tls(checkout, tmp_path, mutual):
+    files = ["compose.yaml", "compose.tls.yaml", *["compose.mtls.yaml"] * mutual]
+    with removing(Project(compose_program(2), checkout, *files)) as project:
+        project("up", "--wait")
+        project("cp", "console:/certs/.", str(tmp_path))
+        assert not (tmp_path / "authority.key").exists()
+        authority = {"tls_authority": str(tmp_path / "authority.pem")}
+        identity = {"tls_certificate": str(tmp_path / "client.pem"), "tls_key": str(tmp_path / "client.key")}
+        with connect(project.endpoints, timeout_s=TIMEOUT_S, **authority, **(identity if mutual else {})) as store:
+            store.put("from", "the host")
+        with pytest.raises(SynodError), connect(project.endpoints, **(authority if mutual else {})) as store:
+            store.get("from")
+        assert "the host" in project("exec", "-T", "replica-2", "synod", "get", "from", "--timeout", "60")
+        trusting = ssl.create_default_context(cafile=tmp_path / "authority.pem")
+        with httpx.Client(base_url=project.url.replace("http:", "https:"), verify=trusting, trust_env=False) as console:
+            created = console.post("/api/2.0/mlflow/experiments/create", json={"name": "a"}, timeout=TIMEOUT_S)
+            assert created.is_success, created.text

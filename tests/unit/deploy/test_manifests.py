@@ -14,11 +14,10 @@ import pytest
 import yaml
 
 from replica.node.config import load_config
-from replica.node.telemetry.health import ALIVE
 
 DIRECTORY = Path(__file__).parents[3] / "deploy" / "kubernetes"
 SCHEMAS = ("1.27", "1.31")
-"""The oldest release with probes over gRPC that are stable, and a later one."""
+"""The oldest supported release, and a later one."""
 
 
 def kustomization() -> dict[str, Any]:
@@ -90,7 +89,10 @@ def test_the_ports_are_those_where_a_replica_listens() -> None:
     }
     container = resources()["StatefulSet/synod"]["spec"]["template"]["spec"]["containers"][0]
     assert {str(port["containerPort"]) for port in container["ports"]} == listening
-    assert str(container["readinessProbe"]["grpc"]["port"]) == config.listen.client.rpartition(":")[2]
+    probed = {port["name"]: port["containerPort"] for port in container["ports"]}[
+        container["readinessProbe"]["httpGet"]["port"]
+    ]
+    assert str(probed) == config.listen.metrics.rpartition(":")[2]
 
 
 def test_a_disruption_leaves_a_majority() -> None:
@@ -143,7 +145,7 @@ def test_a_pod_whose_volume_was_lost_can_be_given_a_new_id(tmp_path: Path, pod: 
 def test_a_hung_process_fails_the_liveness_probe() -> None:
     container = resources()["StatefulSet/synod"]["spec"]["template"]["spec"]["containers"][0]
     for probe in ("startupProbe", "livenessProbe"):
-        assert container[probe]["grpc"] == {"port": 7001, "service": ALIVE}
+        assert container[probe]["httpGet"] == {"path": "/livez", "port": "metrics"}
 
 
 def test_data_outlives_a_pod_and_the_replica_is_the_user_of_the_image() -> None:

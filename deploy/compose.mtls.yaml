@@ -1,0 +1,19 @@
+# Adds mutual TLS for clients to compose.tls.yaml.
+#
+#     docker compose -f compose.yaml -f compose.tls.yaml -f compose.mtls.yaml up --wait
+#     docker compose cp console:/certs .          # clients need authority.pem, client.pem and client.key
+#
+# The console presents that certificate to the replicas, and asks its own visitors for none.
+
+x-client: &client
+  SYNOD_TLS_CERTIFICATE: /certs/client.pem
+  SYNOD_TLS_KEY: /certs/client.key
+
+x-replica: &replica
+  environment: {<<: *client, SYNOD_SECURITY_CLIENT_AUTHORITY: /certs/authority.pem}
+
+services:
+  replica-1: *replica
+  replica-2: *replica
+  replica-3: *replica
+  console: {environment: *client}

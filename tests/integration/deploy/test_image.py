@@ -1,0 +1,61 @@
+"""The image has what the manual's commands need, and its dependencies install on both architectures."""
+
+import re
+import subprocess
+import sys
+import tomllib
+
+import pytest
+
+from deploy.image import EXTRAS, build_image
+from tests.support.containers import BASE, PROJECT, PYTHON, collect_wheels, engine, image_skip_reason
+
+PIP = [sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check"]
+
+COMPILED = {"x86_64": (), "aarch64": ("hdrhistogram",)}
+"""The dependencies without a wheel on Linux. The manual names them."""
+
+DEMO_EXTRAS = re.search(r"EXTRAS_demo := (.+)", (PROJECT / "Makefile").read_text())[1]
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize("architecture", COMPILED)
+@pytest.mark.parametrize("extras", [EXTRAS, DEMO_EXTRAS], ids=["image", "demo"])
+def test_every_other_dependency_has_a_wheel(tmp_path, extras, architecture):
+    project = tomllib.loads((PROJECT / "pyproject.toml").read_text())["project"]
+    optional = [each for name in extras.split(",") for each in project["optional-dependencies"][name]]
+    wanted = [each for each in (*project["dependencies"], *optional) if not each.startswith(COMPILED[architecture])]
+    platforms = [
+        f"--platform=manylinux{glibc}_{architecture}" for glibc in ("2014", *(f"_2_{n}" for n in range(17, 37)))
+    ]
+    options = ["--dry-run", f"--target={tmp_path}", "--only-binary=:all:", f"--python-version={PYTHON}", *platforms]
+    subprocess.run([*PIP, "install", *options, *wanted], check=True)
+
+
+@pytest.mark.docker
+@pytest.mark.timeout(2400)
+def test_the_image_issues_certificates_and_has_the_drivers_of_s3_and_postgresql(image):
+    run = ("run", "--rm", "--network=none")
+    assert "console.pem" in engine(*run, image, "certs", "/data", "--server", "console")
+    imports = "import replica.datasets.content.s3, replica.metadata.transfer.mlflow.postgresql"
+    engine(*run, "--entrypoint=python3", image, "-c", imports)
+
+
+@pytest.mark.docker
+@pytest.mark.timeout(2400)
+def test_a_dependency_without_a_wheel_is_compiled_and_the_compiler_stays_out_of_the_image(tmp_path):
+    """As on ARM64. The build installs the compiler from Debian."""
+    if reason := image_skip_reason():
+        pytest.skip(reason)
+    (wheel,) = collect_wheels(tmp_path).glob("hdrhistogram*.whl")
+    wheel.unlink()
+    subprocess.run([*PIP, "download", f"--dest={tmp_path}", "--no-binary=hdrhistogram", "hdrhistogram"], check=True)
+    image = "synod:test-compiled"
+    output = "\n".join(build_image(image, BASE, PROJECT, tmp_path))
+    try:
+        assert "Successfully built hdrhistogram" in output
+        check = "! command -v gcc cc && python3 -c 'import bench.results.histograms as h; h.new_histogram().encode()'"
+        engine("run", "--rm", "--network=none", "--entrypoint=sh", image, "-ec", check)
+    finally:
+        engine("image", "rm", image)
