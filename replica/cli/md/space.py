@@ -7,14 +7,15 @@ import sys
 from typing import TYPE_CHECKING, Any, Final
 
 import click
+from click.core import ParameterSource
 
 from replica.cli.datasets.progress import progress_reporter
-from replica.cli.exit_status import EXIT_STATUS_HELP
+from replica.cli.exit_status import EXIT_STATUS_HELP, status_of
 from replica.cli.md.common import open_metadata, print_table, ref_argument, store_options, to_builtins
 from replica.output import json_text, printable
 
 if TYPE_CHECKING:
-    from replica.client import AsyncStore
+    from replica.client import AsyncStore, Store
     from replica.metadata import Deletion
 
 STORAGE_FAILED: Final = 1
@@ -157,23 +158,56 @@ def prune(*, run: str, keep: int, pattern: str | None, dry_run: bool, as_json: b
 @click.option("--legacy", is_flag=True, help="Also deleted files of earlier releases, if no other store has this root.")
 @click.option("--adopt", multiple=True, metavar="ID", help="Also the files of this store id, whose store is gone.")
 @artifacts_option
+@click.option("--all", "all_stores", is_flag=True, help="Every metadata store of the cluster, such as each team's.")
 @click.option("--progress/--no-progress", default=None, help="Print each stage; by default one line every 5 s.")
 @store_options
-def gc(*, progress: bool | None, as_json: bool, **options: Any) -> None:
+def gc(*, progress: bool | None, as_json: bool, all_stores: bool = False, **options: Any) -> None:
     """Delete what is marked as deleted, and remove the files that nothing needs.
 
     It is safe beside running trainings and backups, and may be interrupted. It exits with 1 if the storage failed.
     """
     names = ("dry_run", "grace_s", "keep_checkpoints", "pattern", "unregistered", "legacy", "adopt", "artifacts")
     arguments = {name: options.pop(name) for name in (*names, "keep_traces_s")}
+    one_store = click.get_current_context().get_parameter_source("prefix") is ParameterSource.COMMANDLINE
+    if all_stores and (one_store or arguments["legacy"] or arguments["adopt"]):
+        raise click.UsageError("--all excludes --prefix, --legacy and --adopt, which concern one store")
     with (
         open_metadata(as_json=as_json, strict=True, **options) as metadata,
         progress_reporter(progress, quiet=as_json) as reporter,
     ):
+        if all_stores:
+            sys.exit(_collect_all(metadata.store, {"progress": reporter, **arguments}, as_json=as_json))
         report = metadata.gc(progress=reporter, **arguments)
     _print_report(report, as_json=as_json)
     if report.errors:
         sys.exit(STORAGE_FAILED)
+
+
+def _collect_all(store: Store, arguments: dict[str, Any], *, as_json: bool) -> int:
+    """Run gc in every metadata store, even if it fails in some, and return the exit status."""
+    from replica.client import SynodError
+    from replica.metadata import Metadata
+    from replica.metadata.storage.discovery import find_prefixes
+
+    status, reports = 0, {}
+    for prefix in store.call(find_prefixes):
+        try:
+            report = Metadata(store, prefix=prefix).gc(**arguments)
+        except SynodError as error:
+            click.echo(printable(f"Error: {prefix}: {error}"), err=True)
+            status = status_of(error)
+            continue
+        reports[prefix] = to_builtins(report)
+        if not as_json:
+            click.echo(printable(prefix))
+            _print_report(report, as_json=False)
+        if report.errors:
+            status = status or STORAGE_FAILED
+    if as_json:
+        click.echo(json_text(reports))
+    elif not (reports or status):
+        click.echo("there is no metadata store")
+    return status
 
 
 @click.command(epilog=EXIT_STATUS_HELP)

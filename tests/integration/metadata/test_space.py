@@ -50,6 +50,25 @@ def test_the_commands_preview_delete_and_collect(root):
     assert contents(root) == []
 
 
+def test_gc_collects_in_every_store_even_if_it_fails_in_one(root):
+    assert "no metadata store" in command("md", "gc", "--all")
+    prefixes = ["a/", "b/", "teams/c/md/"]
+    with synod.connect() as store:
+        for prefix in prefixes:
+            store.call(lambda inner, prefix=prefix: train(AsyncMetadata(inner, prefix=prefix)))
+    for prefix in prefixes[1:]:
+        command("md", "delete", "synod.experiment:exp", "--cascade", "--keep-files", "--prefix", prefix)
+    assert list(json.loads(command("md", "gc", "--all", "--json"))) == prefixes
+    for option in ("--prefix=a/", "--legacy", "--adopt=x"):
+        command("md", "gc", "--all", option, status=2)
+    assert len(contents(root)) == 6
+    command("put", "a/layout", "999")
+    result = CliRunner().invoke(main, ["md", "gc", "--all", "--grace", "0"])
+    assert result.exit_code
+    assert "Error: a/: " in result.output
+    assert contents(root) == [b"plot", b"weights"]
+
+
 @pytest.mark.parametrize("group", [[], ["md"]], ids=["key-value", "with files"])
 def test_a_restored_store_never_collects_the_files_of_the_original(root, tmp_path, group):
     fill(1)
