@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shlex
 import shutil
+from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -13,6 +14,7 @@ from click.core import ParameterSource
 
 from deploy.cli_options import cli_errors, parse_option
 from deploy.cluster import BASE_PORT, Cluster, ClusterError, default_directory
+from replica.cli import complete_backup
 from replica.cli.backup import backup_input
 from replica.cli.local_store import default_cluster_runs
 from replica.output import printable
@@ -23,7 +25,13 @@ if TYPE_CHECKING:
 
 
 @click.command()
-@click.argument("file", type=click.Path(dir_okay=False, allow_dash=True))
+@click.argument("file", type=click.Path(allow_dash=True))
+@click.option("--snapshot", metavar="NAME", help="The snapshot of a complete backup.  [default: the newest]")
+@click.option("--list", "only_list", is_flag=True, help="Print the snapshots, and restore nothing.")
+@click.option("--rehearse", is_flag=True, help="Restore into a temporary store, and check it and the files.")
+@click.option("--files", is_flag=True, help="Put the files of a complete backup back where they were.")
+@click.option("--artifacts", metavar="DIRECTORY|URL", help="With --files: put them into this root instead.")
+@click.option("--extract", metavar="FILE", help="Write the keys of a complete backup as a backup file; - for a pipe.")
 @click.option("--config", "-c", type=click.Path(dir_okay=False), help="The configuration of this host's replica.")
 @click.option("--set", "settings", multiple=True, metavar="PATH=VALUE", help="A field of it, as in `synod serve`.")
 @click.option(
@@ -31,7 +39,9 @@ if TYPE_CHECKING:
     default="",
     help="Any text, the same on all hosts, that sets this restore apart from an earlier one of the same backup.",
 )
-@click.option("--replace", is_flag=True, help="Move an existing data directory aside.")
+@click.option(
+    "--replace", is_flag=True, help="Move an existing data directory aside; with --files, overwrite changed files."
+)
 @click.option("--endpoints", default="", metavar="URL", help="Restore local:DIRECTORY or file:PATH.")
 @click.option(
     "--folder", type=click.Path(path_type=Path, file_okay=False), help="Create a local cluster in this empty directory."
@@ -65,6 +75,12 @@ def restore(
     label: str = "",
     replace: bool = False,
     endpoints: str = "",
+    snapshot: str | None = None,
+    only_list: bool = False,
+    rehearse: bool = False,
+    files: bool = False,
+    artifacts: str | None = None,
+    extract: str | None = None,
     **layout: Any,
 ) -> None:
     """Create a store from the backup FILE, or with - from standard input.
@@ -79,7 +95,8 @@ def restore(
     store has a new identity, so it rejects replicas and clients of the original, even at the same addresses. New
     revisions start far above any issued after the backup, so that no revision is reused.
 
-    A backup has no artifact files. If they are at another path now, run `synod md relocate`.
+    FILE may be the directory or URL of `synod backup --all`. Run --files once too, before the replicas start. A backup
+    file has no artifact files; if they are at another path now, run `synod md relocate`.
     """
     from replica.backup.restore import restore_embedded, restore_replica
     from replica.cli.serve import read_config
@@ -87,15 +104,35 @@ def restore(
     from replica.consensus.interface import ConfigurationError
     from replica.storage.snapshots.backup import BackupError
 
+    if not complete_backup.is_repository(file):
+        needs = "needs the directory or URL of `synod backup --all`"
+        _reject_options(needs, "snapshot", "only_list", "files", "extract")
+    if not files:
+        _reject_options("needs --files", "artifacts")
+    if only_list or rehearse or files or extract:
+        if only_list + rehearse + files + bool(extract) > 1:
+            raise click.UsageError("--list, --rehearse, --files and --extract exclude one another")
+        targets = ("config", "settings", "label", "endpoints", "folder", "revision_gap", *layout)
+        why = "cannot be used with --list, --rehearse, --files or --extract"
+        _reject_options(why, *targets, *(() if files else ("replace",)))
+        if only_list:
+            complete_backup.list_snapshots(file)
+        elif files:
+            complete_backup.put_files_back(file, snapshot, artifacts, replace=replace)
+        elif extract:
+            complete_backup.extract_keys(file, snapshot, extract)
+        else:
+            _rehearse(file, snapshot)
+        return
     if folder is not None:
         _reject_options("cannot be used with --folder", "config", "settings", "label", "replace", "endpoints")
-        _restore_local_cluster(file, folder, revision_gap, layout)
+        _restore_local_cluster(file, snapshot, folder, revision_gap, layout)
         return
     _reject_options("needs --folder", *layout)
     try:
         if not endpoints and (config or settings or os.environ.get("SYNOD_DATA")):
             node = read_config({"config_path": config, "settings": settings})
-            with backup_input(file, _scratch_for(Path(node.data))) as source:
+            with _open_keys(file, snapshot, _scratch_for(Path(node.data))) as source:
                 restored = restore_replica(source, node, label=label, replace=replace, revision_gap=revision_gap)
             security = node.security
             _report(restored, f"replica {node.replica}", protected=bool(security.tokens or security.client.authority))
@@ -109,11 +146,25 @@ def restore(
         else:
             _reject_options("is for a replica of a cluster", "config", "settings", "label")
             url = endpoints or os.environ.get("SYNOD_ENDPOINTS") or _default_store()
-            with backup_input(file) as source:
+            with _open_keys(file, snapshot) as source:
                 restored = restore_embedded(source, url, replace=replace, revision_gap=revision_gap)
             _report(restored, "the store", protected=True)
     except (BackupError, ConfigurationError, SynodError) as error:
         raise click.ClickException(str(error)) from None
+
+
+def _open_keys(file: str, snapshot: str | None, scratch: Path | None = None) -> AbstractContextManager[Path]:
+    if complete_backup.is_repository(file):
+        return complete_backup.keys_of(file, snapshot, scratch)
+    return backup_input(file, scratch)
+
+
+def _rehearse(file: str, snapshot: str | None) -> None:
+    if complete_backup.is_repository(file):
+        complete_backup.rehearse(file, snapshot)
+    else:
+        with backup_input(file) as source:
+            complete_backup.rehearse(source, None)
 
 
 def _default_store() -> str:
@@ -162,11 +213,13 @@ def _report_contents(header: BackupHeader, *, protected: bool) -> None:
         click.echo(printable(f"Warning: {warning}"), err=True)
 
 
-def _restore_local_cluster(file: str, folder: Path, revision_gap: int | None, layout: dict[str, Any]) -> None:
+def _restore_local_cluster(
+    file: str, snapshot: str | None, folder: Path, revision_gap: int | None, layout: dict[str, Any]
+) -> None:
     from replica.storage.snapshots.backup import BackupReader
 
     layout["options"] = dict(map(parse_option, layout["options"]))
-    with backup_input(file) as source:
+    with _open_keys(file, snapshot) as source:
         cluster = restore_cluster(source, folder, revision_gap=revision_gap, **layout)
         made = f"{len(cluster.layout.replicas)} replicas of {layout['protocol']} in {folder}, made from {file}"
         click.echo(printable(f"cluster {cluster.layout.cluster}: {made}"))

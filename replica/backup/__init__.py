@@ -6,6 +6,7 @@
     summary     writing the pages, and what to report about a backup
     retention   the names of scheduled backups, and the removal of old ones
     restore     one replica's data directory from a backup
+    complete    backups that also have the files of all metadata stores
 
 `replica.storage.snapshots.backup` is the file format.
 """

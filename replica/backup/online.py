@@ -34,7 +34,7 @@ STATUS_TIMEOUT_S: Final = 10.0
 
 
 def take_backup(
-    destination: Destination, store: Store, *, revision: int = 0, quorum: bool | None = None
+    destination: Destination, store: Store, *, revision: int = 0, quorum: bool | None = None, record: bool = True
 ) -> BackupSummary:
     """Back up ``store``. Blocks, so call it outside any event loop. Raises `BackupError`, `SynodError`.
 
@@ -44,6 +44,7 @@ def take_backup(
         revision: The revision of the keys; 0 for the latest. Leases, users and roles are always the latest.
         quorum: True fails without a quorum. None then takes a backup that is marked as possibly behind, and False does
             so without trying.
+        record: Report the backup to the replicas, as `record_backup` does, if it had a quorum.
     """
     port = open_port(store.url, store.options.port_options())
     if scheme_of(store.url) == "file":
@@ -78,12 +79,21 @@ def take_backup(
             return _read_as_client(destination, store, revision, keys_only=reason)
         if not revision:
             summary = write_entries(destination, header, pages)
-            for member in members if confirmed is not None else ():
+            for member in members if record and confirmed is not None else ():
                 streams.record(member.endpoint)
             return summary
     if header.per_key:
         raise BackupError(f"protocol {header.protocol!r} orders by key, so there is no revision {revision}")
     return _write_range(destination, header, store.range(prefix=b"", revision=revision))
+
+
+def record_backup(store: Store) -> None:
+    """Report a finished backup to the members, which export its time. Blocks."""
+    if isinstance(port := open_port(store.url, store.options.port_options()), AdminPort):
+        with closing(BackupStreams(port)) as streams:
+            for status in store.status(timeout_s=STATUS_TIMEOUT_S):
+                if status.reachable and status.epoch:
+                    streams.record(status.endpoint)
 
 
 def _read_revision(store: Store) -> int:

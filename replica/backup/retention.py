@@ -54,9 +54,14 @@ def _precedes(path: Path, newest: BackupHeader, *, only_empty: bool) -> bool:
         with BackupReader(path) as reader:
             if only_empty and next(reader.items(), None) is not None:
                 return False
-            return _kind(reader.header) == _kind(newest) and reader.header.revision <= newest.revision
+            return is_superseded(reader.header, newest)
     except BackupError:
         return False
+
+
+def is_superseded(earlier: BackupHeader, later: BackupHeader) -> bool:
+    """Return True if a backup is of the same cluster and kind as a later one, at no later revision."""
+    return _kind(earlier) == _kind(later) and earlier.revision <= later.revision
 
 
 def _kind(header: BackupHeader) -> tuple[str, bool, bool]:

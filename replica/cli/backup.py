@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from replica.cli.complete_backup import back_up_all
 from replica.cli.connection import connection_options, open_store
 from replica.cli.exit_status import EXIT_STATUS_HELP, USAGE, exit_on_error, fail
 from replica.cli.local_store import require_local_store, with_local_default
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
 
 @click.command(epilog=EXIT_STATUS_HELP)
 @click.argument("file", type=click.Path(allow_dash=True))
+@click.option("--all", "complete", is_flag=True, help="Add a complete backup, with files, to a directory or URL.")
 @click.option(
     "--revision", type=click.IntRange(min=0), default=0, metavar="N", help="Back up revision N; 0 means the latest."
 )
@@ -34,11 +36,18 @@ if TYPE_CHECKING:
 @click.option(
     "--quorum/--no-quorum",
     default=None,
-    help="Fail without a quorum, or do not wait for one.  [default: wait, then go on without; with --keep, fail]",
+    help="Fail without a quorum, or do not wait for one.  [default: wait, then go on; with --all or --keep, fail]",
 )
 @click.option(
     "--keep", type=click.IntRange(min=1), metavar="N", help="FILE is a directory: add a backup, and keep the last N."
 )
+@click.option(
+    "--artifacts", metavar="DIRECTORY|URL", help="With --all: the artifact root.  [default: that of each store]"
+)
+@click.option(
+    "--include", multiple=True, metavar="DIRECTORY|URL", help="With --all: also save what artifacts name in here."
+)
+@click.option("--repair", is_flag=True, help="With --all: read the copies that FILE has, and replace damaged ones.")
 @connection_options
 def backup(
     file: str,
@@ -49,6 +58,10 @@ def backup(
     data: Path | None = None,
     quorum: bool | None = None,
     keep: int | None = None,
+    complete: bool = False,
+    artifacts: str | None = None,
+    include: tuple[str, ...] = (),
+    repair: bool = False,
     **connection: Any,
 ) -> None:
     """Write all keys, leases, users and roles to FILE, or with - to standard output, while the store keeps serving.
@@ -57,17 +70,23 @@ def backup(
     exist. A backup that is taken without a quorum is marked as possibly behind. Without --endpoints, --quorum or a
     cluster on this machine, the local store is backed up.
 
-    The files of runs and models are not included: see `synod md backup`.
+    With --all, FILE is a directory or a URL such as s3://bucket/backup, and gets a snapshot that also has the files of
+    every metadata store. Only what it lacks is copied. A file that cannot be saved gives exit status 1.
     """
     from replica.backup.retention import next_backup, prune
     from replica.backup.summary import BackupSummary
     from replica.storage.snapshots.backup import BackupError, BackupReader
 
     piped, path = file == "-", Path(file)
+    if complete and (piped or verify or revision):
+        raise click.UsageError("--all excludes -, --revision and --verify; see `synod restore --rehearse`")
+    if not complete and (artifacts or include or repair or "://" in file):
+        raise click.UsageError("--artifacts, --include, --repair and a URL need --all")
     if keep and (piped or verify):
         raise click.UsageError("--keep adds a backup to a directory: it excludes - and --verify")
-    if not (keep or piped) and path.is_dir():
-        raise click.UsageError(f"{file!r} is a directory: name a file, or pass --keep")
+    if not (keep or piped or complete) and path.is_dir():
+        advice = "see `synod restore --rehearse`" if verify else "pass --all or --keep"
+        raise click.UsageError(f"{file!r} is a directory: name a file, or {advice}")
     if (data or quorum is False) and (revision or quorum or verify):
         raise click.UsageError("--data and --no-quorum exclude --revision, --quorum and --verify")
     if piped and not verify and sys.stdout.isatty():
@@ -76,7 +95,13 @@ def backup(
         requested, connection = connection["endpoints"], with_local_default(connection, strict=True)
         if connection["endpoints"] != requested:
             click.echo(f"Backing up the local store: no cluster runs at {requested}", err=True)
-    write = partial(_write, data, connection, revision, True if keep and quorum is None else quorum)
+    write = partial(_write, data, connection, revision, True if (keep or complete) and quorum is None else quorum)
+    if complete:
+        # A file: store admits one process, and its keys can be read only while it is not open.
+        is_served = not (data or quorum is False or connection["endpoints"].startswith("file:"))
+        options: dict[str, Any] = {"keep": keep, "artifacts": artifacts, "include": include, "repair": repair}
+        back_up_all(file, write, connection if is_served else None, as_json=as_json, **options)
+        return
     try:
         with exit_on_error(as_json=as_json):
             if verify:
@@ -111,7 +136,13 @@ def backup_input(file: str, scratch: Path | None = None) -> Iterator[Path]:
 
 
 def _write(
-    data: Path | None, connection: dict[str, Any], revision: int, quorum: bool | None, destination: Destination
+    data: Path | None,
+    connection: dict[str, Any],
+    revision: int,
+    quorum: bool | None,
+    destination: Destination,
+    *,
+    record: bool = True,
 ) -> BackupSummary:
     if data is not None:
         from replica.backup.offline import back_up_directory
@@ -121,7 +152,7 @@ def _write(
 
     require_local_store(connection["endpoints"])
     with open_store(**connection) as store:
-        return take_backup(destination, store, revision=revision, quorum=quorum)
+        return take_backup(destination, store, revision=revision, quorum=quorum, record=record)
 
 
 def _print_summary(file: Path | None, summary: BackupSummary, *, as_json: bool, err: bool) -> None:

@@ -55,10 +55,15 @@ def console_url_problem(url: str) -> str:
 _decoder: Final = msgspec.msgpack.Decoder(dict[str, RootRecord])
 
 
+def decode_roots(value: bytes) -> Mapping[str, RootRecord]:
+    """Return the records in the value of `KEY`, by key prefix. Raises `CorruptState`."""
+    return decode_record(_decoder, HISTORY, KEY, value)
+
+
 def read_roots(machine: StateMachine) -> Mapping[str, RootRecord]:
     """Return the records by key prefix. Raises `CorruptState`."""
     item = machine.history.latest(KEY)
-    return {} if item is None else decode_record(_decoder, HISTORY, KEY, item.value)
+    return {} if item is None else decode_roots(item.value)
 
 
 def put_root(machine: StateMachine, prefix: str, record: RootRecord) -> Put:

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 import click
 
+from replica.cli.complete_backup import metadata_backup, snapshot_names
 from replica.cli.connection import open_store
 from replica.cli.exit_status import EXIT_STATUS_HELP, FAILED, exit_on_error, fail
 from replica.cli.md.common import (
@@ -131,6 +132,7 @@ def backup(
 @click.argument("source")
 @artifacts_option
 @click.option("--snapshot", metavar="NAME", help="By default, the newest.")
+@click.option("--from-prefix", metavar="TEXT", help="Which store of a complete backup.  [default: --prefix]")
 @click.option("--list", "only_list", is_flag=True, help="Print the names of the snapshots, and restore nothing.")
 @plan_options
 @store_options
@@ -140,6 +142,7 @@ def restore(
     artifacts: str | None,
     snapshot: str | None,
     only_list: bool,
+    from_prefix: str | None,
     dry_run: bool,
     runs: tuple[str, ...],
     experiments: tuple[str, ...],
@@ -148,28 +151,26 @@ def restore(
     as_json: bool,
     **connection: Any,
 ) -> None:
-    """Restore the metadata and files that `synod md backup` wrote to SOURCE, into a local store or a cluster.
+    """Restore the metadata and files that `synod md backup` or `synod backup --all` wrote to SOURCE.
 
     It adds what the store and its artifact root lack, and undoes nothing that was decided there. An interrupted restore
     can be repeated. Without endpoints, and with no cluster at the default ones, it creates the local store.
     """
     from replica.metadata import Metadata
-    from replica.metadata.backup.repository import Repository
     from replica.metadata.tracking.progress import progress_bar
 
     with _file_access(artifacts), exit_on_error(as_json=as_json, special=extra_exit_statuses()):
-        repository = Repository(source)
-        if only_list and (names := repository.snapshots()):
+        if only_list and (names := snapshot_names(source)):
             _finish(names, names, [], as_json=as_json)
             return
-        snapshot = repository.choose(snapshot)  # before a store is created
         with (
+            metadata_backup(source, snapshot, from_prefix or prefix) as (repository, name),  # before a store exists
             open_store(**target_connection(connection, dry_run=dry_run, create=True)) as store,
             progress_bar("restoring") as progress,
         ):
             report = Metadata(store, prefix=prefix).restore(
-                source,
-                snapshot=snapshot,
+                repository,
+                snapshot=name,
                 progress=progress,
                 dry_run=dry_run,
                 runs=runs,
@@ -179,7 +180,7 @@ def restore(
     if not as_json:
         print_import_report(report.imported, as_json=False)
     verb = "would copy" if dry_run else "copied"
-    line = f"snapshot {snapshot}: {verb} {report.copied_files} of {report.files} files, {report.copied_bytes:,} bytes"
+    line = f"snapshot {name}: {verb} {report.copied_files} of {report.files} files, {report.copied_bytes:,} bytes"
     _finish(report, [line], report.problems, as_json=as_json)
 
 

@@ -82,7 +82,7 @@ async def restore(
     from replica.metadata.backup.restoration import SnapshotRestorer
     from replica.metadata.transfer.selection import Selection
 
-    repository = Repository(source, storage_options)
+    repository = source if isinstance(source, Repository) else Repository(source, storage_options)
     root = await self.backend.db.artifact_root.direct_root(artifacts and to_root(artifacts), storage_options)
     restorer = SnapshotRestorer(self, repository, to_root(root), storage_options)
     return await restorer.run(snapshot, progress, Selection.of(runs, experiments, models), dry_run=dry_run)

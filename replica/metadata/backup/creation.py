@@ -6,14 +6,14 @@ import asyncio
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
-from typing import IO, Final
+from typing import IO, Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
 from replica.client.errors import PermissionDenied, StorageFull
 from replica.datasets.content.digests import Progress, ProgressMeter
-from replica.datasets.content.errors import ContentError, NoData, WriteFailed
+from replica.datasets.content.errors import Changed, ContentError, NoData, WriteFailed
 from replica.metadata.assets.stored_files import (
     StorageOptions,
     StoredFile,
@@ -60,6 +60,16 @@ class BackupReport(msgspec.Struct, kw_only=True):
     """Files that are missing, unreadable, damaged or another store's, and so not in the backup."""
 
 
+class SavedFiles(NamedTuple):
+    """The result of `SnapshotWriter.save_all_files`. ``problems`` and ``external`` are as in `BackupReport`."""
+
+    entries: list[CatalogEntry]
+    problems: list[str]
+    external: list[str]
+    mismatched: dict[str, Artifact]
+    """The problems that are about a file's digest, with their artifacts."""
+
+
 def describe_foreign(count: int, uri: str) -> str:
     """Return the problem of an artifact that names another store's files."""
     return f"{count} files at {uri} belong to a store with another key prefix, and are omitted"
@@ -83,6 +93,7 @@ class SnapshotWriter:
         self._digests: dict[str, str] = {}
         """By `SavedFile.stamp`."""
         self._saves_foreign = False
+        self._mismatched: dict[str, Artifact] = {}
 
     async def run(self, progress: Progress | None) -> BackupReport:
         """Write the snapshot."""
@@ -118,21 +129,18 @@ class SnapshotWriter:
         report.copied_bytes = sum(repository.written.values())
         return report
 
-    async def save_all_files(
-        self, revision: int, digests: Mapping[str, str], progress: Progress | None
-    ) -> tuple[list[CatalogEntry], BackupReport]:
+    async def save_all_files(self, revision: int, digests: Mapping[str, str], progress: Progress | None) -> SavedFiles:
         """Save only files, for a backup that has the keys: also those of traces, and foreign ones, which are marked.
 
-        ``digests`` are those of an earlier backup, by `SavedFile.stamp`. The report has the problems and external URIs.
+        ``digests`` are those of an earlier backup, by `SavedFile.stamp`.
         """
         self._digests, self._saves_foreign = dict(digests), True
         traces = await open_traces(self._metadata.backend, self._roots[0], self._options)
         saver = TraceFileSaver(traces, self._repository, self._options, digests, verify=self._verify)
         entries = await saver.save(revision)
-        owners, self._report.external = await read_owners(self._metadata, self._roots, revision)
+        owners, external = await read_owners(self._metadata, self._roots, revision)
         entries += await self._save_files(owners, progress)
-        self._report.problems = sorted(self._report.problems + saver.problems)
-        return entries, self._report
+        return SavedFiles(entries, sorted(self._report.problems + saver.problems), external, self._mismatched)
 
     async def _save_lines(self, lines: IO[bytes] | Iterator[bytes]) -> list[str]:
         parts, digests = self._repository.save_lines(lines, verify=self._verify), []
@@ -165,7 +173,9 @@ class SnapshotWriter:
             except WriteFailed:
                 raise
             except (ContentError, OSError) as error:
-                self._report.problems.append(f"{artifact.label}: {error}")
+                self._report.problems.append(problem := f"{artifact.label}: {error}")
+                if isinstance(error, Changed):
+                    self._mismatched[problem] = artifact
                 saved = None
             meter.add(file.size or 0)
             return saved

@@ -14,7 +14,7 @@ import os
 import re
 import time
 import zlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import ExitStack, suppress
 from typing import Annotated, Final, TypeAlias, TypeVar
 
@@ -23,15 +23,17 @@ import msgspec
 from replica.atomic_files import flush_directory
 from replica.datasets.content.digests import ProgressMeter
 from replica.datasets.content.errors import Changed, ContentError, NoData
-from replica.datasets.content.file_store import store_file, write_errors
+from replica.datasets.content.file_store import store_file, write_chunks, write_errors
 from replica.datasets.content.listing import list_files
 from replica.datasets.content.manifest import File
-from replica.datasets.content.remote import remove_file
+from replica.datasets.content.remote import remove_file, write_bytes
 from replica.datasets.content.sources import Source, is_web
 from replica.metadata.arguments import as_text, path_to_text
 from replica.metadata.assets.stored_files import SHA256, StorageOptions, hash_file
 from replica.metadata.errors import InvalidValue
 from replica.metadata.storage.addresses import root_uri
+from replica.metadata.storage.file_paths import to_location
+from replica.metadata.storage.file_storage import StoredDirectory
 from replica.scratch_files import scratch_file
 
 T = TypeVar("T")
@@ -100,26 +102,69 @@ class _Format(msgspec.Struct):
 
 
 class Repository:
-    """The backups at one location. Methods raise `ContentError`."""
+    """The backups at one location, which must be a directory if it reads missing blobs from a ``base``.
 
-    def __init__(self, location: str | os.PathLike[str], options: StorageOptions = None) -> None:
+    Methods raise `ContentError`.
+    """
+
+    def __init__(
+        self, location: str | os.PathLike[str], options: StorageOptions = None, *, base: Repository | None = None
+    ) -> None:
         text = as_text("the location of a backup", path_to_text(location))
         if not text or "\0" in text or is_web(text):
             raise InvalidValue(f"a backup is in a directory or an object store, not at {text!r}")
         self.uri = root_uri(text)
-        self._top = Source(self.uri, options)
+        self._top, self._options, self._base = Source(self.uri, options), options, base
+        self._index: dict[str, int] | None = None
         self.written: dict[str, int] = {}
         """The sizes of the blobs that this instance has added."""
 
+    def __fspath__(self) -> str:
+        """Let it stand for its location, so that `Metadata.restore` accepts one with a ``base``."""
+        return self.uri
+
     def blob(self, digest: str) -> Source:
         """Return the file with a digest."""
+        own = self._own_blob(digest)
+        return own if self._base is None or os.path.exists(own.path or "") else self._base.blob(digest)
+
+    def _own_blob(self, digest: str) -> Source:
         digits = digest.removeprefix("sha256:")
         return self._top.child(f"blobs/{digits[:2]}/{digits}")
 
+    def directory(self, name: str) -> StoredDirectory:
+        """Return one of the repository's directories."""
+        return StoredDirectory(to_location(self.uri), name, self._options)
+
+    def create_private(self) -> None:
+        """If the repository is a directory that does not exist, create it so that only its owner can read it."""
+        if (path := self._top.path) is not None and not os.path.isdir(path):
+            with write_errors(self.uri):
+                _make_directories(parent := os.path.dirname(os.path.normpath(path)))
+                os.makedirs(path, mode=0o700, exist_ok=True)
+                flush_directory(parent)
+
+    def write_file(self, name: str, content: bytes) -> None:
+        """Write or replace a small file atomically."""
+        target = self._top.child(name)
+        with write_errors(target.uri):
+            if target.path is None:
+                write_bytes(target, content)
+            else:
+                write_chunks(target.path, [content], fsync=False)
+
+    def index_blobs(self) -> None:
+        """List the blobs, so that `save` needs no request for one that is there. None may be removed afterwards."""
+        self._index = {_digest_of(name): file.size for name, file in self.directory("blobs").files().items()}
+
     def save(self, origin: Source, size: int, digest: str, *, verify: bool) -> None:
         """Add a file, unless it is there. With ``verify``, an existing blob is read, and replaced if it is damaged."""
-        if digest not in self.written and not has_content(self.blob(digest), size, digest if verify else ""):
-            copy_file(origin, self.blob(digest), size, digest)
+        if digest in self.written:
+            return
+        blob = self._own_blob(digest)
+        is_listed = None if self._index is None or verify else self._index.get(digest) == size
+        if not (has_content(blob, size, digest if verify else "") if is_listed is None else is_listed):
+            copy_file(origin, blob, size, digest)
             self.written[digest] = size
 
     def save_lines(self, lines: Iterable[bytes], *, verify: bool) -> Iterator[str]:
@@ -167,25 +212,46 @@ class Repository:
 
     def read_snapshot(self, name: str) -> Snapshot:
         """Read a snapshot."""
+        return self.read_document(name, Snapshot, FORMAT, VERSION)
+
+    def read_document(self, name: str, kind: type[T], format_name: str, version: int) -> T:
+        """Read a snapshot of any format, up to a version."""
         content = _read(self._top.child(f"snapshots/{name}.json"))
         try:
             header = msgspec.json.decode(content, type=_Format)
-            if header.format == FORMAT and header.version <= VERSION:
-                return msgspec.json.decode(content, type=Snapshot)
+            if header.format == format_name and header.version <= version:
+                return msgspec.json.decode(content, type=kind)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             raise BackupError(f"the snapshot {name} is damaged: {error}") from None
-        raise BackupError(f"{name} has the format {header.format} {header.version}; this release reads up to {VERSION}")
+        raise BackupError(f"{name} has the format {header.format} {header.version}; this release reads up to {version}")
 
     def add_snapshot(self, snapshot: Snapshot) -> str:
         """Write a snapshot whose blobs are all there, and return its name."""
+        return self.add_document(snapshot, snapshot.origin)
+
+    def add_document(self, snapshot: msgspec.Struct, origin: str) -> str:
+        """Like `add_snapshot`, in any format."""
         number = max((int(name[:8]) for name in self.snapshots()), default=0) + 1
-        name = f"{number:08}-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}-{snapshot.origin[:8]}"
+        name = f"{number:08}-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}-{origin[:8]}"
         with scratch_file() as scratch:
             size = scratch.write(msgspec.json.format(msgspec.json.encode(snapshot)))
             scratch.flush()
-            origin = Source(scratch.name)
-            copy_file(origin, self._top.child(f"snapshots/{name}.json"), size, hash_file(origin))
+            content = Source(scratch.name)
+            copy_file(content, self._top.child(f"snapshots/{name}.json"), size, hash_file(content))
         return name
+
+    def remove_snapshots(self, names: Iterable[str], check: Callable[[], object]) -> None:
+        """Remove snapshots durably, but not their blobs. ``check`` is called before each, and raises to stop."""
+        self.directory("snapshots").remove([f"{name}.json" for name in names], check)
+        if (path := self._top.child("snapshots").path) is not None:
+            flush_directory(path)
+
+    def remove_blobs_except(self, needed: Container[str], check: Callable[[], object]) -> int:
+        """Remove all other blobs, and return their size. No backup may be running."""
+        directory = self.directory("blobs")
+        garbage = {name: file.size for name, file in directory.files().items() if _digest_of(name) not in needed}
+        directory.remove(garbage, check)
+        return sum(garbage.values())
 
 
 def has_content(file: Source, size: int, digest: str) -> bool | None:
@@ -216,6 +282,10 @@ def copy_file(origin: Source, target: Source, size: int, digest: str) -> None:
             store_file(origin, target, File("", size, digest), ProgressMeter(None, 0), owned=True)
         except Changed:
             raise mismatch from None
+
+
+def _digest_of(blob_name: str) -> str:
+    return "sha256:" + blob_name.rpartition("/")[2]
 
 
 def _make_directories(path: str) -> None:

@@ -65,13 +65,16 @@ class TraceFileSaver:
     def _list(self, directory: str) -> dict[str, tuple[str, StoredFile]]:
         """Return the files below a directory by their paths, each with the first root that has it."""
         found: dict[str, tuple[str, StoredFile]] = {}
+        errors = []
         for root, stored in zip(self._files.roots, self._files.stored(directory), strict=True):
             try:
                 for name, file in stored.files().items():
                     if RESERVED_PREFIX not in name:
                         found.setdefault(f"{directory}/{name}", (root, file))
             except (ContentError, OSError) as error:
-                self.problems.append(f"the files of traces in {stored.location}: {error}")
+                errors.append(f"the files of traces in {stored.location}: {error}")
+        if not found:  # the last root is only this process's default, which a service may be denied
+            self.problems += errors
         return found
 
     def _save(self, path: str, root: str, file: StoredFile) -> CatalogEntry | None:

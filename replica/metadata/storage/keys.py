@@ -170,6 +170,11 @@ class Keys:
         match = _FAMILY.match(key, len(self.prefix))
         return key[: match.end()] if match else key
 
+    def fileless_families(self) -> tuple[bytes, ...]:
+        """The prefixes of the large families that say nothing about which files the store needs."""
+        points = (self.metrics, self.rows, self.name_lists, self.columns, self.envelopes, self.summaries)
+        return (*points, self.values, self.indexes, self.params, self.audit, self.past_states, self.trace_terms)
+
     def type(self, kind: str, name: str) -> bytes:
         return self.types_of(kind) + encode_text(name)
 

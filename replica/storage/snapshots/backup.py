@@ -136,11 +136,16 @@ class BackupWriter:
             if self._chunk_bytes >= FRAME_BYTES:
                 self._end_chunk()
 
+    @property
+    def digest(self) -> str:
+        """The digest of the keys so far."""
+        return self._digest.hexdigest()
+
     def finish(self) -> BackupFooter:
         """Write the footer, sync the file and rename it. Raises `BackupError`."""
         if self._chunk:
             self._end_chunk()
-        footer = BackupFooter(self._frames, self._keys, self._digest.hexdigest())
+        footer = BackupFooter(self._frames, self._keys, self.digest)
         self._frame(_FOOTER_KIND, _encode(footer))
         try:
             self._file.flush()

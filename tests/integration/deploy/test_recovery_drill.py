@@ -129,7 +129,7 @@ async def observe(site, token):
 
 
 def drill(directory):
-    (back_up,), (restore, serve) = shell_blocks(PAGE, "Take a backup"), shell_blocks(PAGE, "Restore on hosts")
+    (back_up,), (restore, serve) = shell_blocks(PAGE, "Back up only the keys"), shell_blocks(PAGE, "Restore on hosts")
     shell("mount -t tmpfs none /run; ip link add lan up type bridge; ip address add 10.77.0.1/16 dev lan")
     old = Site(directory / "old", "10.77.1")
     old.start(serve)

@@ -1,0 +1,13 @@
+"""Complete backups: the keys and users of a cluster, and the files of all its metadata stores, at one revision.
+
+They join the backup of keys (`replica.backup`) with the repository of files (`replica.metadata.backup`).
+
+    snapshots   the format, and the choice of a snapshot
+    creation    taking one
+    scratch     the temporary store from which a snapshot's metadata is read
+    locks       mutual exclusion of backups and pruning
+    pruning     the removal of old snapshots, and of the blobs that only they need
+    files       putting the files back
+    extraction  one metadata store of a snapshot, in the form that `synod md restore` reads
+    rehearsal   a trial restore
+"""

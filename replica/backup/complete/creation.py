@@ -1,0 +1,223 @@
+"""Taking a complete backup: pin the files, back up the keys, and save the files that those keys name.
+
+The files are listed from a temporary copy of the backed-up keys. The snapshot is therefore consistent however long the
+copying takes, and holds no revision on the replicas.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from replica.backup.summary import BackupSummary, warnings_of
+from replica.client import AsyncStore, Store
+from replica.client.errors import PermissionDenied, StorageFull, SynodError
+from replica.datasets.content.digests import Progress
+from replica.datasets.content.errors import ContentError
+from replica.kv import artifact_roots
+from replica.metadata.backend import Backend
+from replica.metadata.backup.creation import SavedFiles, SnapshotWriter
+from replica.metadata.backup.repository import BackupError
+from replica.metadata.maintenance import to_root
+from replica.metadata.model import Artifact
+from replica.metadata.storage.addresses import ROOT_VARIABLE, root_uri
+from replica.metadata.storage.artifact_root import RootAccess, RootLocator
+from replica.metadata.storage.codec import decode_object
+from replica.metadata.storage.database import Database
+from replica.metadata.storage.discovery import find_prefixes
+from replica.metadata.store import AsyncMetadata
+from replica.storage.snapshots.backup import BackupHeader, BackupReader
+
+from .locks import RepositoryLock
+from .scratch import file_index, find_stores, scratch_directory
+from .snapshots import CompleteBackups, CompleteSnapshot, StoreFiles
+
+ATTEMPTS: Final = 3
+"""Backups of the keys, each of which is discarded if a metadata store was created after the pins."""
+
+
+class StoreReport(msgspec.Struct, kw_only=True):
+    """What a complete backup has of one metadata store."""
+
+    prefix: str
+    root: str
+    files: int
+    """The distinct files."""
+    external: list[str]
+    """The URIs outside the artifact root that artifacts only name. Their files are not in the backup."""
+
+
+class CompleteReport(msgspec.Struct, kw_only=True):
+    """The result of a complete backup."""
+
+    snapshot: str = ""
+    cluster: str = ""
+    revision: int = 0
+    keys: int = 0
+    possibly_behind: bool = False
+    stores: list[StoreReport] = []
+    copied_files: int = 0
+    """The files that no earlier snapshot had."""
+    copied_bytes: int = 0
+    """What the backup has grown by, including keys."""
+    warnings: list[str] = []
+    problems: list[str] = []
+    """Files that are missing, unreadable or damaged, and so not in the backup."""
+
+
+class CompleteBackup:
+    """One complete backup. Blocks, so use it outside any event loop.
+
+    Args:
+        artifacts: the artifact root, in place of each store's own.
+        include: further locations whose files are saved if artifacts name them.
+        verify: read the blobs that the backup has already, and replace damaged ones.
+    """
+
+    def __init__(
+        self,
+        backups: CompleteBackups,
+        *,
+        artifacts: str | None = None,
+        include: Sequence[str] = (),
+        verify: bool = False,
+        progress: Progress | None = None,
+    ) -> None:
+        self._backups, self._repository = backups, backups.repository
+        self._artifacts, self._included = artifacts and to_root(artifacts), [to_root(location) for location in include]
+        self._verify, self._progress = verify, progress
+        self._report = CompleteReport()
+
+    def run(self, write_keys: Callable[[Path], BackupSummary], store: Store | None) -> CompleteReport:
+        """Add a snapshot. Raises `ContentError`, `SynodError`, and what ``write_keys`` raises.
+
+        ``write_keys`` writes a backup file. ``store`` is the same cluster, or None if no files can be pinned in it.
+        """
+        self._repository.create_private()
+        with RepositoryLock(self._repository, "backup") as lock, scratch_directory() as directory:
+            lock.wait_for_pruning()
+            self._repository.index_blobs()
+            digests, file = self._read_stamps(), directory / "keys"
+            with ExitStack() as pins:
+                summary, prefixes = self._write_pinned(file, write_keys, store, pins)
+                stores = self._save_stores(file, summary.header, prefixes, digests, store) if prefixes else []
+            with BackupReader(file) as reader:
+                keys = self._backups.save_keys(reader.items(), verify=self._verify)
+            snapshot = CompleteSnapshot(header=summary.header, footer=summary.footer, keys=keys, stores=stores)
+            lock.check()
+            name = self._backups.add(snapshot)
+        return msgspec.structs.replace(
+            self._report,
+            snapshot=name,
+            cluster=summary.header.cluster,
+            revision=summary.header.revision,
+            keys=summary.footer.keys,
+            possibly_behind=bool(summary.header.behind),
+            copied_bytes=sum(self._repository.written.values()),
+            warnings=warnings_of(summary.header) + self._report.warnings + snapshot.warnings,
+            problems=snapshot.problems,
+        )
+
+    def _read_stamps(self) -> dict[str, str]:
+        """Return the digests that the last snapshot has for files whose store lacks them."""
+        if (names := self._backups.names()) and not self._verify:
+            with suppress(ContentError):
+                parts = [part for store in self._backups.read(names[-1]).stores for part in store.catalog]
+                files = (file for entry in self._backups.catalog(parts) for file in entry.files)
+                return {file.stamp: file.digest for file in files if file.stamp}
+            self._verify = True  # the last snapshot is damaged, and this one must not share its blobs unread
+        return {}
+
+    def _write_pinned(
+        self, file: Path, write_keys: Callable[[Path], BackupSummary], store: Store | None, pins: ExitStack
+    ) -> tuple[BackupSummary, list[str]]:
+        """Back up the keys, and return the prefixes of their metadata stores. Each was pinned before."""
+        pinned, prefixes = set[str](), store.call(find_prefixes) if store else []
+        for _ in range(ATTEMPTS):
+            if store is not None:
+                pins.enter_context(self._pin(store, sorted({*prefixes} - pinned)))
+            pinned.update(prefixes)
+            summary = write_keys(file)
+            if summary.header.keys_only:
+                raise BackupError(f"no backup was made: it would lack the users, since {summary.header.keys_only}")
+            prefixes = find_stores(file)
+            if store is None or pinned.issuperset(prefixes):
+                return summary, prefixes
+            file.unlink()
+        raise BackupError(f"no backup was made: new metadata stores appeared during each of {ATTEMPTS} attempts")
+
+    @contextmanager
+    def _pin(self, store: Store, prefixes: Sequence[str]) -> Iterator[None]:
+        """Keep garbage collection from removing files. Raises `LeaseLost` at the end if it may have done so."""
+        pins = AsyncExitStack()
+
+        async def pin(inner: AsyncStore) -> None:
+            for prefix in prefixes:
+                try:
+                    await pins.enter_async_context(Backend(inner, prefix=prefix).files.pin())
+                except (PermissionDenied, StorageFull) as error:  # a file that is collected meanwhile is then reported
+                    self._report.warnings.append(f"the files of {prefix} were not pinned: {error.reason}")
+
+        try:
+            store.call(pin)
+            yield
+        except BaseException:
+            with suppress(SynodError):  # they expire
+                store.call(lambda _: pins.aclose())
+            raise
+        store.call(lambda _: pins.aclose())
+
+    def _save_stores(
+        self, file: Path, header: BackupHeader, prefixes: Sequence[str], digests: dict[str, str], live: Store | None
+    ) -> list[StoreFiles]:
+        stores, saved = [], set[str]()
+        with file_index(file, prefixes) as (index, revision):
+            for prefix in prefixes:
+                root, _ = access = self._locate(prefix, header, live)
+                result = index.call(partial(self._save_files, prefix, access, revision, digests))
+                rewritten = live.call(partial(_find_rewritten, prefix, result.mismatched)) if live else []
+                problems = [problem for problem in result.problems if problem not in rewritten]
+                lines = (msgspec.json.encode(entry) + b"\n" for entry in result.entries)
+                catalog = list(self._repository.save_lines(lines, verify=self._verify))
+                stores.append(
+                    StoreFiles(prefix=prefix, root=root, catalog=catalog, problems=problems, rewritten=rewritten)
+                )
+                files = {each.digest for entry in result.entries for each in entry.files}
+                saved |= files
+                self._report.stores.append(
+                    StoreReport(prefix=prefix, root=root, files=len(files), external=result.external)
+                )
+        self._report.copied_files = len(saved & self._repository.written.keys())
+        return stores
+
+    def _locate(self, prefix: str, header: BackupHeader, live: Store | None) -> RootAccess:
+        """Return a store's artifact root. Without the cluster, its record is taken from the backup of the keys."""
+        if live is not None:
+            return live.call(lambda inner: RootLocator(inner, prefix).locate(self._artifacts))
+        values = (item.value for item in header.system_keys if item.key == artifact_roots.KEY)
+        recorded = [record.root for value in values if (record := artifact_roots.decode_roots(value).get(prefix))]
+        return RootAccess(root_uri(self._artifacts or os.environ.get(ROOT_VARIABLE) or "".join(recorded)), None)
+
+    async def _save_files(
+        self, prefix: str, access: RootAccess, revision: int, digests: dict[str, str], index: AsyncStore
+    ) -> SavedFiles:
+        metadata, roots = AsyncMetadata(index, prefix=prefix), [access.root, *self._included]
+        writer = SnapshotWriter(metadata, self._repository, roots, access.options, verify=self._verify)
+        return await writer.save_all_files(revision, digests, self._progress)
+
+
+async def _find_rewritten(prefix: str, mismatched: Mapping[str, Artifact], live: AsyncStore) -> list[str]:
+    """Return the problems of the artifacts that have got other content since the backup of their keys."""
+    db = Database(live, prefix=prefix)
+    items = await db.fetch_all([db.keys.object(artifact.id) for artifact in mismatched.values()], 0)
+    return sorted(
+        problem
+        for (problem, artifact), item in zip(mismatched.items(), items, strict=True)
+        if item and isinstance(current := decode_object(item), Artifact) and current.digest != artifact.digest
+    )

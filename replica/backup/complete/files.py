@@ -1,0 +1,123 @@
+"""Putting the files of a complete backup back. It needs no store, so it is done before the restored one starts."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
+import msgspec
+
+from replica.datasets.content.digests import Progress, ProgressMeter
+from replica.datasets.content.errors import Changed, NoData
+from replica.datasets.content.listing import check_name
+from replica.datasets.content.sources import Source
+from replica.metadata.assets.stored_files import map_in_threads, path_in, require_inside
+from replica.metadata.backup.repository import CatalogEntry, Repository, SavedFile, copy_file, has_content
+from replica.metadata.backup.trace_files import TRACES
+from replica.metadata.storage.file_paths import parse_path
+
+from .snapshots import CompleteBackups, CompleteSnapshot
+
+
+class FilesReport(msgspec.Struct, kw_only=True):
+    """The result of `restore_files`."""
+
+    files: int = 0
+    copied_files: int = 0
+    copied_bytes: int = 0
+    roots: list[str] = []
+    """Where the files are now."""
+    relocations: list[tuple[str, str, str]] = []
+    """The prefix, and the old and new root, of each store whose files were put elsewhere."""
+    problems: list[str] = []
+    """The files that the backup lacks or has damaged, and those that have other content in the root."""
+
+
+class Placement(NamedTuple):
+    """A saved file, and where it belongs."""
+
+    root: str
+    path: str
+    file: SavedFile
+    is_immutable: bool
+    """Nothing rewrites the file, so other content at its path is damage."""
+
+    @property
+    def target(self) -> Source:
+        return Source(self.root).child(self.path)
+
+
+def place_files(entries: Iterable[CatalogEntry], new_root: str | None) -> Iterator[Placement]:
+    """Yield the files of a catalog, in the roots where they were or in ``new_root``. Raises `UnsafeName`."""
+    for entry in entries:
+        group = parse_path(f"/{entry.path}")
+        is_immutable = (
+            "/traces/spans/" in entry.path if entry.object == TRACES else bool(group and group.kind != "mlflow")
+        )
+        for file in entry.files:
+            root, path = new_root or entry.root, f"{entry.path}/{file.name}".removesuffix("/")
+            if file.uri and (inside := path_in(entry.root, file.uri)):
+                path = inside
+            elif file.uri:
+                root, path = file.uri.rpartition("/")[0] + "/", file.name
+            yield Placement(root, check_name(path), file, is_immutable or file.is_manifest)
+
+
+def restore_files(
+    backups: CompleteBackups,
+    snapshot: CompleteSnapshot,
+    *,
+    root: str | None = None,
+    replace: bool = False,
+    progress: Progress | None = None,
+) -> FilesReport:
+    """Copy the files that are missing or damaged to where they were, or into ``root``. Raises `ContentError`.
+
+    A file that may have been rewritten since is reported and kept, unless ``replace`` is set.
+    """
+    placements, relocations = list[Placement](), set[tuple[str, str, str]]()
+    for store in snapshot.stores:
+        entries = list(backups.catalog(store.catalog))
+        placements += place_files(entries, root)
+        relocations.update((store.prefix, entry.root, root) for entry in entries if root and entry.root != root)
+    report = copy_files(backups.repository, placements, replace=replace, progress=progress)
+    report.roots, report.relocations = sorted({each.root for each in placements}), sorted(relocations)
+    report.problems[:0] = [f"not backed up: {problem}" for problem in snapshot.problems]
+    return report
+
+
+def copy_files(
+    repository: Repository, placements: Iterable[Placement], *, replace: bool = False, progress: Progress | None = None
+) -> FilesReport:
+    """Copy files out of a repository. Nothing is copied if a symbolic link leads one out of its root."""
+    report, by_target = FilesReport(), dict[tuple[str, str], Placement]()
+    # The content that the store records comes before what was found in a directory, which has a stamp.
+    for placement in sorted(placements, key=lambda each: bool(each.file.stamp)):
+        first = by_target.setdefault(placement[:2], placement)
+        if first.file.digest != placement.file.digest and bool(first.file.stamp) == bool(placement.file.stamp):
+            report.problems.append(f"{first.target.uri}: the backup has several contents for it; the first is restored")
+    for placement in by_target.values():
+        require_inside(placement.root, placement.target)
+    meter = ProgressMeter(progress, sum(placement.file.size for placement in by_target.values()))
+
+    def restore(placement: Placement) -> int | None:
+        file, target = placement.file, placement.target
+        # In an object store, comparing the content costs as much as the copy.
+        compares_content = replace or target.path is not None or not placement.is_immutable
+        is_intact, copied = has_content(target, file.size, file.digest if compares_content else ""), None
+        if is_intact is False and not (replace or placement.is_immutable):
+            report.problems.append(f"{target.uri} has other content now, and keeps it; --replace overwrites it")
+        elif not is_intact:
+            try:
+                copy_file(repository.blob(file.digest), target, file.size, file.digest)
+                copied = file.size
+            except (Changed, NoData) as error:
+                report.problems.append(f"{target.uri}: the backup is damaged: {error}")
+        meter.add(file.size)
+        return copied
+
+    sizes = [size for size in asyncio.run(map_in_threads(restore, list(by_target.values()))) if size is not None]
+    report.files, report.copied_files, report.copied_bytes = len(by_target), len(sizes), sum(sizes)
+    report.problems.sort()
+    return report

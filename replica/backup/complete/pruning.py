@@ -1,0 +1,66 @@
+"""Removal of old complete backups: first their snapshots, and then the blobs that no snapshot needs."""
+
+from __future__ import annotations
+
+import msgspec
+
+from replica.backup.retention import is_superseded
+from replica.metadata.backup.repository import BackupError
+
+from .locks import RepositoryLock
+from .snapshots import CompleteBackups, CompleteSnapshot
+
+
+class PruneReport(msgspec.Struct, kw_only=True):
+    """The result of `prune`."""
+
+    snapshots: list[str] = []
+    """Those that were removed."""
+    freed_bytes: int = 0
+    postponed: bool = False
+    """Nothing was removed, because another backup or pruning was running."""
+
+
+def prune(backups: CompleteBackups, newest: str, keep: int) -> PruneReport:
+    """Remove the predecessors of the snapshot ``newest`` until ``keep`` remain. Raises `ContentError`.
+
+    As for backup files, only a snapshot of the same cluster and kind, at no later revision, is a predecessor. The last
+    one that has all its files stays in any case. An interrupted pruning leaves only blobs, which the next removes.
+    """
+    with RepositoryLock(backups.repository, "prune") as lock:
+        if lock.others():
+            return PruneReport(postponed=True)
+        names = backups.names()
+        if newest not in names:  # a later backup has pruned meanwhile
+            return PruneReport()
+        try:
+            snapshots = {name: backups.read(name) for name in names}
+            surplus = _find_surplus(snapshots, newest, keep)
+            needed = _needed_blobs(backups, [snapshot for name, snapshot in snapshots.items() if name not in surplus])
+        except BackupError as error:
+            raise BackupError(
+                f"the backup was made, but nothing was pruned: {error}. Delete the damaged snapshots in "
+                f"{backups.repository.uri}snapshots"
+            ) from None
+        backups.repository.remove_snapshots(surplus, lock.check)
+        freed_bytes = backups.repository.remove_blobs_except(needed, lock.check)
+    return PruneReport(snapshots=surplus, freed_bytes=freed_bytes)
+
+
+def _find_surplus(snapshots: dict[str, CompleteSnapshot], newest: str, keep: int) -> list[str]:
+    last = snapshots[newest]
+    line = [name for name, snapshot in snapshots.items() if name < newest and _precedes(snapshot, last)] + [newest]
+    whole = [name for name in line if not snapshots[name].problems]
+    return [name for name in line[:-keep] if name not in whole[-1:]]
+
+
+def _precedes(earlier: CompleteSnapshot, later: CompleteSnapshot) -> bool:
+    if later.header.per_key and earlier.footer.keys and not later.footer.keys:
+        return False  # no revision shows whether the data was lost
+    return is_superseded(earlier.header, later.header)
+
+
+def _needed_blobs(backups: CompleteBackups, snapshots: list[CompleteSnapshot]) -> set[str]:
+    catalogs = {part for snapshot in snapshots for store in snapshot.stores for part in store.catalog}
+    files = {file.digest for entry in backups.catalog(catalogs) for file in entry.files}
+    return {part for snapshot in snapshots for part in snapshot.keys} | catalogs | files

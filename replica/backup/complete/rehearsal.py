@@ -1,0 +1,168 @@
+"""Rehearsal of a restore: into a temporary store, which is checked. It reads only the backup, and writes nothing else.
+
+The artifacts of a complete backup are verified where they lie, so its rehearsal needs no space for them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from functools import partial
+from pathlib import Path
+
+import msgspec
+
+from replica.backup.summary import describe_rights, warnings_of
+from replica.client import AsyncStore, Store, connect
+from replica.datasets.content.digests import Progress, ProgressMeter
+from replica.datasets.content.manifest import MANIFEST, Manifest
+from replica.metadata.assets.stored_files import SHA256, find_root, map_in_threads
+from replica.metadata.backup.repository import BackupError, CatalogEntry, Repository, has_content
+from replica.metadata.backup.trace_files import TRACES
+from replica.metadata.check import check
+from replica.metadata.model import FILE_TYPE, Artifact
+from replica.metadata.storage.addresses import process_root, root_uri
+from replica.metadata.storage.codec import decode_object
+from replica.metadata.storage.database import PREFIX, Database
+from replica.metadata.sync import Metadata
+from replica.metadata.traces.check import file_faults
+from replica.metadata.traces.files import TraceFiles
+from replica.storage.snapshots.backup import BackupReader
+
+from .files import Placement, copy_files, place_files
+from .scratch import TIMEOUT_S, find_stores, scratch_directory, scratch_store
+from .snapshots import CompleteBackups, StoreFiles, choose_complete
+
+
+class RehearsalReport(msgspec.Struct, kw_only=True):
+    """The result of a rehearsal."""
+
+    contents: str
+    """What was restored, in words."""
+    rights: str = ""
+    objects: dict[str, int] = {}
+    """The number in each metadata store, by prefix."""
+    files: int = 0
+    """The distinct files that were verified."""
+    warnings: list[str] = []
+    problems: list[str] = []
+
+
+def rehearse_file(file: Path) -> RehearsalReport:
+    """Rehearse the restore of a backup file. Raises `BackupError` if it cannot be restored."""
+    with scratch_store(file) as (store, revision):
+        report = _check_keys(file, store, revision)
+    if report.objects:
+        report.warnings.append("the backup has no files of its metadata stores; `synod backup --all` saves them")
+    return report
+
+
+def rehearse_repository(location: str, name: str | None, progress: Progress | None = None) -> RehearsalReport:
+    """Like `rehearse_file`, for a complete backup or that of one metadata store. Also raises `ContentError`."""
+    if complete := choose_complete(location, name):
+        return _rehearse_complete(CompleteBackups(location), complete, progress)
+    if not Repository(location).snapshots():
+        raise BackupError(f"there is no finished backup of `synod backup --all` or `synod md backup` at {location}")
+    with (
+        scratch_directory() as directory,
+        process_root(str(directory / "root")),
+        connect(f"file:{directory / 'data'}", timeout_s=TIMEOUT_S, token="") as store,
+    ):
+        restored = Metadata(store).restore(location, snapshot=name, progress=progress)
+        checked = store.call(check)
+    return RehearsalReport(
+        contents=f"snapshot {restored.snapshot}",
+        objects={PREFIX: checked.objects},
+        files=restored.files,
+        problems=checked.faults + restored.problems,
+    )
+
+
+def _rehearse_complete(backups: CompleteBackups, name: str, progress: Progress | None) -> RehearsalReport:
+    snapshot = backups.read(name)
+    catalogs = {files.prefix: list(backups.catalog(files.catalog)) for files in snapshot.stores}
+    with scratch_directory() as directory:
+        backups.write_keys(snapshot, directory / "keys")
+        with scratch_store(directory / "keys") as (store, revision):
+            report = _check_keys(directory / "keys", store, revision)
+            report.problems += [f"{prefix} has no catalog of files" for prefix in report.objects.keys() - catalogs]
+            for files in snapshot.stores:
+                entries, trace_root = catalogs[files.prefix], root_uri(directory / "traces")
+                copy_files(
+                    backups.repository, place_files((each for each in entries if each.object == TRACES), trace_root)
+                )
+                faults = store.call(partial(_check_catalog, files, entries, trace_root, revision))
+                report.problems += [f"{files.prefix} {fault}" for fault in faults]
+    placements = [placement for entries in catalogs.values() for placement in place_files(entries, None)]
+    report.contents = f"snapshot {name}, {report.contents},"
+    report.files = len({placement.file.digest for placement in placements})
+    report.warnings += snapshot.warnings
+    report.problems += _verify_blobs(backups.repository, placements, progress)
+    report.problems += [f"not backed up: {problem}" for problem in snapshot.problems]
+    return report
+
+
+def _verify_blobs(repository: Repository, placements: Sequence[Placement], progress: Progress | None) -> list[str]:
+    """Read each file once, and return a problem for each place that it cannot be restored to."""
+    sizes = {placement.file.digest: placement.file.size for placement in placements}
+    meter = ProgressMeter(progress, sum(sizes.values()))
+
+    def verify(digest: str) -> bool | None:
+        is_intact = has_content(repository.blob(digest), sizes[digest], digest)
+        meter.add(sizes[digest])
+        return is_intact
+
+    intact = dict(zip(sizes, asyncio.run(map_in_threads(verify, list(sizes))), strict=True))
+    return sorted(
+        {
+            f"{each.root}{each.path}: its copy in the backup is {'missing' if state is None else 'damaged'}"
+            for each in placements
+            if not (state := intact[each.file.digest])
+        }
+    )
+
+
+def _check_keys(file: Path, store: Store, revision: int) -> RehearsalReport:
+    with BackupReader(file) as reader:
+        header, footer = reader.header, reader.verify()
+    report = RehearsalReport(
+        contents=f"{footer.keys} keys at revision {header.revision} of cluster {header.cluster}",
+        rights=describe_rights(header),
+        warnings=warnings_of(header),
+    )
+    if (restored := store.count(prefix=b"", revision=revision)) != footer.keys:
+        report.problems.append(f"the restored store has {restored} keys instead of {footer.keys}")
+    for prefix in find_stores(file):
+        checked = store.call(partial(check, prefix=prefix, at=revision))
+        report.objects[prefix] = checked.objects
+        report.problems += [f"{prefix} {fault}" for fault in checked.faults]
+    return report
+
+
+async def _check_catalog(
+    files: StoreFiles, entries: Sequence[CatalogEntry], trace_root: str, revision: int, store: AsyncStore
+) -> list[str]:
+    """Return the files that a restored store needs and its catalog lacks, unless the backup has reported them."""
+    db, saved = Database(store, prefix=files.prefix), dict[str, set[str]]()
+    for entry in entries:
+        saved.setdefault(entry.object, set()).update(file.digest for file in entry.files)
+    await db.open()
+    _, faults = await file_faults(db, TraceFiles([trace_root], files.prefix), revision, quick=False)
+    async for page in db.scan_prefix(db.keys.objects, revision):
+        for artifact in map(decode_object, page):
+            if not (isinstance(artifact, Artifact) and artifact.uri and find_root(artifact, [files.root])):
+                continue
+            if missing := _recorded_digests(artifact) - saved.get(str(artifact.id), set()):
+                faults.append(f"{artifact.label}: the backup lacks {len(missing)} of its files")
+    reported = {problem.partition(": ")[0] for problem in files.problems + files.rewritten}
+    return [fault for fault in faults if fault.partition(": ")[0] not in reported]
+
+
+def _recorded_digests(artifact: Artifact) -> set[str]:
+    """Return the digests of the files that an artifact's own record names."""
+    if MANIFEST in artifact.custom:
+        manifest = Manifest.of_property(artifact.custom[MANIFEST], artifact.label)
+        digests = [file.digest for file in (*manifest.files, manifest.external) if file is not None]
+    else:
+        digests = [artifact.digest] if artifact.type == FILE_TYPE else []
+    return set(filter(SHA256.match, digests))

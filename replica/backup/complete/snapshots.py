@@ -1,0 +1,145 @@
+"""The format of complete backups. All functions block.
+
+They are a `Repository` in the subdirectory ``cluster``, so pruning never meets the blobs of `synod md backup`, which
+takes no lock. A snapshot names the parts of a stream of keys, and of a catalog of files for each metadata store.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from itertools import islice
+from pathlib import Path
+from typing import BinaryIO, Final
+
+import msgspec
+
+from replica.datasets.content.errors import ContentError
+from replica.kv.operations import KeyValue
+from replica.metadata.assets.stored_files import StorageOptions
+from replica.metadata.backup.repository import BackupError, CatalogEntry, Digest, Repository
+from replica.metadata.storage.file_paths import hash_path
+from replica.storage.data_directory import base_name
+from replica.storage.snapshots.backup import FRAME_KEYS_MAX, BackupFooter, BackupHeader, BackupWriter
+
+FORMAT: Final = "synod-complete-backup"
+VERSION: Final = 1
+
+DIRECTORY: Final = "cluster"
+
+_keys: Final = msgspec.json.Decoder(KeyValue)
+_entries: Final = msgspec.json.Decoder(CatalogEntry)
+
+
+class StoreFiles(msgspec.Struct, frozen=True, kw_only=True):
+    """The files of one metadata store."""
+
+    prefix: str
+    root: str
+    catalog: list[Digest]
+    """The parts of the stream of `CatalogEntry`."""
+    problems: list[str]
+    """The files that could not be saved."""
+    rewritten: list[str] = []
+    """Those that a client of MLflow overwrote before they were copied. A pin cannot prevent that."""
+
+
+class CompleteSnapshot(msgspec.Struct, frozen=True, kw_only=True):
+    """One complete backup. The header and footer are those of the backup file that its keys make up."""
+
+    format: str = FORMAT
+    version: int = VERSION
+    header: BackupHeader
+    footer: BackupFooter
+    keys: list[Digest]
+    """The parts of the stream of `KeyValue`."""
+    stores: list[StoreFiles]
+
+    @property
+    def problems(self) -> list[str]:
+        """The files that could not be saved, each after the prefix of its store."""
+        return [f"{store.prefix} {problem}" for store in self.stores for problem in store.problems]
+
+    @property
+    def warnings(self) -> list[str]:
+        """Likewise, the files that were overwritten."""
+        advice = "it was overwritten during the backup, which has only its later content"
+        return [f"{store.prefix} {each}; {advice}" for store in self.stores for each in store.rewritten]
+
+
+class CompleteBackups:
+    """The complete backups at one location. Methods raise `ContentError`."""
+
+    def __init__(self, location: str | os.PathLike[str], options: StorageOptions = None) -> None:
+        self.location = Repository(location, options).uri
+        self.repository = Repository(self.location + DIRECTORY, options)
+
+    def names(self) -> list[str]:
+        """Return the names of the snapshots, oldest first."""
+        return self.repository.snapshots()
+
+    def read(self, name: str) -> CompleteSnapshot:
+        """Read a snapshot."""
+        return self.repository.read_document(name, CompleteSnapshot, FORMAT, VERSION)
+
+    def add(self, snapshot: CompleteSnapshot) -> str:
+        """Write a snapshot whose blobs are all there, and return its name."""
+        return self.repository.add_document(snapshot, hash_path(snapshot.header.cluster).decode())
+
+    def choose(self, name: str | None) -> str:
+        """Return the name of an existing snapshot; by default the newest, if it supersedes the others.
+
+        A schedule goes on after a disaster, so the newest may be of a cluster that came back empty.
+        """
+        if not (names := self.names()):
+            raise BackupError(f"there is no finished backup of `synod backup --all` at {self.location}")
+        if name is not None:
+            if name not in names:
+                raise BackupError(f"{self.location} has no snapshot {name!r}; the newest is {names[-1]}")
+            return name
+        newest = self.read(names[-1]).header
+        for earlier in reversed(names[:-1]):
+            header = newest
+            with suppress(ContentError):  # a damaged one is no candidate
+                header = self.read(earlier).header
+            if header.revision > newest.revision or base_name(header.cluster) != base_name(newest.cluster):
+                raise BackupError(
+                    f"the newest snapshot, {names[-1]}, has revision {newest.revision} of {newest.cluster}, but "
+                    f"{earlier} has revision {header.revision} of {header.cluster}: name one with --snapshot"
+                )
+        return names[-1]
+
+    def save_keys(self, items: Iterable[KeyValue], *, verify: bool) -> list[str]:
+        """Add a stream of keys, and return the digests of its parts."""
+        encode = msgspec.json.Encoder().encode
+        return list(self.repository.save_lines((encode(item) + b"\n" for item in items), verify=verify))
+
+    def write_keys(self, snapshot: CompleteSnapshot, destination: Path | BinaryIO) -> None:
+        """Write the keys of a snapshot as the backup file that they were. Also raises the `BackupError` of that."""
+        items, writer = self.repository.read_lines(snapshot.keys, _keys), BackupWriter(destination, snapshot.header)
+        try:
+            while page := list(islice(items, FRAME_KEYS_MAX)):
+                writer.add(page)
+            if writer.digest != snapshot.footer.digest:
+                raise BackupError("the backup is damaged: its keys are not those that were written")
+            writer.finish()
+        finally:
+            writer.abandon()
+
+    def catalog(self, parts: Iterable[str]) -> Iterator[CatalogEntry]:
+        """Yield the entries in the parts of a catalog."""
+        return self.repository.read_lines(parts, _entries)
+
+
+def choose_complete(location: str, name: str | None) -> str | None:
+    """Like `CompleteBackups.choose`, but return None if a snapshot of `synod md backup` at the location is meant."""
+    backups, others = CompleteBackups(location), Repository(location).snapshots()
+    if not (names := backups.names()) or name in others:
+        return None
+    if others and name is None:
+        raise BackupError(
+            f"{backups.location} has complete backups, up to {names[-1]}, and those of one metadata store, up to "
+            f"{others[-1]}: name one with --snapshot"
+        )
+    return backups.choose(name)

@@ -1,0 +1,222 @@
+"""The parts of `synod backup`, `synod restore` and `synod md restore` that concern complete backups."""
+
+from __future__ import annotations
+
+import shlex
+import sys
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from replica.cli.connection import open_store
+from replica.cli.exit_status import FAILED, exit_on_error, fail
+from replica.cli.local_store import require_local_store
+from replica.output import json_text, printable
+
+if TYPE_CHECKING:
+    from replica.backup.complete.creation import CompleteReport
+    from replica.backup.summary import BackupSummary
+    from replica.metadata.backup.repository import Repository
+
+
+def is_repository(source: str) -> bool:
+    """Return True if a backup is a directory or a URL, and not a file."""
+    return "://" in source or Path(source).is_dir()
+
+
+def back_up_all(
+    destination: str,
+    write_keys: Callable[..., BackupSummary],
+    connection: dict[str, Any] | None,
+    *,
+    keep: int | None,
+    artifacts: str | None,
+    include: Sequence[str],
+    repair: bool,
+    as_json: bool,
+) -> None:
+    """Take a complete backup, and prune. ``connection`` is None if the cluster can accept no pins."""
+    import msgspec
+
+    from replica.backup.complete.creation import CompleteBackup
+    from replica.backup.complete.pruning import prune
+    from replica.backup.complete.snapshots import CompleteBackups
+    from replica.backup.online import record_backup
+    from replica.metadata.storage.addresses import process_root
+    from replica.metadata.tracking.progress import progress_bar
+
+    with _backup_errors(as_json=as_json), process_root(artifacts), ExitStack() as stack:
+        backups, store = CompleteBackups(destination), None
+        if connection is not None:
+            require_local_store(connection["endpoints"])
+            store = stack.enter_context(open_store(**connection))
+        with progress_bar("backing up") as progress:
+            backup = CompleteBackup(backups, artifacts=artifacts, include=include, verify=repair, progress=progress)
+            report = backup.run(partial(write_keys, record=False), store)
+        if store is not None and not (report.problems or report.possibly_behind):
+            record_backup(store)
+        if not as_json:
+            _print_backup(report)
+        pruned = prune(backups, report.snapshot, keep) if keep else None
+    if as_json:
+        click.echo(json_text(msgspec.to_builtins(report) | {"pruned": msgspec.to_builtins(pruned)}))
+    elif pruned is not None and pruned.postponed:
+        click.echo("pruned nothing: another backup or pruning is running there")
+    elif pruned is not None:
+        click.echo(f"pruned {len(pruned.snapshots)} snapshots, {pruned.freed_bytes:,} bytes")
+    sys.exit(FAILED if report.problems else 0)
+
+
+def _print_backup(report: CompleteReport) -> None:
+    from replica.datasets.content.listing import abbreviate
+
+    lines = [
+        f"snapshot {report.snapshot}: {report.keys} keys at revision {report.revision} of cluster {report.cluster}"
+    ]
+    for store in report.stores:
+        lines.append(f"{store.prefix} {store.files} files; its artifact root is {store.root}")
+        if store.external:
+            lines.append(
+                f"{store.prefix} outside the root, and not copied (see --include): {abbreviate(store.external)}"
+            )
+    lines.append(f"copied {report.copied_files} new files; the backup grew by {report.copied_bytes:,} bytes")
+    _echo([*lines, *(f"not backed up: {problem}" for problem in report.problems)], report.warnings)
+
+
+def list_snapshots(source: str) -> None:
+    """Print the snapshots of a complete backup."""
+    from replica.backup.complete.snapshots import CompleteBackups
+    from replica.datasets.content.errors import ContentError
+
+    with _backup_errors():
+        backups = CompleteBackups(source)
+        for name in backups.names() or [backups.choose(None)]:
+            try:
+                snapshot = backups.read(name)
+            except ContentError as error:
+                _echo([f"{name}  {error}"])
+                continue
+            header, lacking = snapshot.header, len(snapshot.problems)
+            contents = f"revision {header.revision} of {header.cluster}, {snapshot.footer.keys} keys"
+            _echo([f"{name}  {contents}{f', {lacking} problems' if lacking else ''}"])
+
+
+@contextmanager
+def keys_of(source: str, snapshot: str | None, scratch: Path | None) -> Iterator[Path]:
+    """Yield the keys of a complete backup as a temporary file in ``scratch``, and afterwards point to its files."""
+    import tempfile
+
+    from replica.backup.complete.snapshots import CompleteBackups
+
+    with ExitStack() as stack:
+        with _backup_errors():
+            backups = CompleteBackups(source)
+            complete = backups.read(name := backups.choose(snapshot))
+            directory = stack.enter_context(tempfile.TemporaryDirectory(prefix=".synod-input-", dir=scratch))
+            backups.write_keys(complete, file := Path(directory, name))
+        click.echo(printable(f"snapshot {name}: it lacks what was written after {complete.header.created}"), err=True)
+        yield file
+    if any(store.catalog for store in complete.stores):
+        command = shlex.join(["synod", "restore", source, "--snapshot", name, "--files"])
+        click.echo(printable(f"Before you start the store, put its files back, once: {command}"), err=True)
+
+
+def extract_keys(source: str, snapshot: str | None, file: str) -> None:
+    """Write the keys of a complete backup to a backup file, or with - to standard output."""
+    from replica.backup.complete.snapshots import CompleteBackups
+
+    if file == "-" and sys.stdout.isatty():
+        raise click.UsageError("a backup is binary: redirect the standard output")
+    with _backup_errors():
+        backups = CompleteBackups(source)
+        complete = backups.read(name := backups.choose(snapshot))
+        backups.write_keys(complete, sys.stdout.buffer if file == "-" else Path(file))
+    click.echo(printable(f"{file}: {complete.footer.keys} keys of snapshot {name}"), err=True)
+
+
+def put_files_back(source: str, snapshot: str | None, artifacts: str | None, *, replace: bool) -> None:
+    """Restore the files of a complete backup."""
+    from replica.backup.complete.files import restore_files
+    from replica.backup.complete.snapshots import CompleteBackups
+    from replica.metadata.maintenance import to_root
+    from replica.metadata.tracking.progress import progress_bar
+
+    with _backup_errors(), progress_bar("restoring") as progress:
+        backups, root = CompleteBackups(source), to_root(artifacts) if artifacts else None
+        complete = backups.read(name := backups.choose(snapshot))
+        report = restore_files(backups, complete, root=root, replace=replace, progress=progress)
+    lines = [f"snapshot {name}: copied {report.copied_files} of {report.files} files, {report.copied_bytes:,} bytes"]
+    lines += [f"in {root}" for root in report.roots]
+    if report.relocations:
+        lines.append("when the store runs, record the new root:")
+        lines += [
+            shlex.join(["synod", "md", "relocate", old, new, "--prefix", prefix])
+            for prefix, old, new in report.relocations
+        ]
+    _echo([*lines, *report.problems], complete.warnings)
+    sys.exit(FAILED if report.problems else 0)
+
+
+def rehearse(source: str | Path, snapshot: str | None) -> None:
+    """Rehearse the restore of a backup file, a complete backup, or the backup of one metadata store."""
+    from replica.backup.complete import rehearsal
+    from replica.metadata.tracking.progress import progress_bar
+
+    with _backup_errors(), progress_bar("verifying") as progress:
+        if isinstance(source, Path):
+            report = rehearsal.rehearse_file(source)
+        else:
+            report = rehearsal.rehearse_repository(source, snapshot, progress)
+    lines = [f"restored {report.contents} into a temporary store", *filter(None, [report.rights])]
+    lines += [f"{prefix} checked {count} objects" for prefix, count in report.objects.items()]
+    verdict = f"{len(report.problems)} problems" if report.problems else "the backup can be restored"
+    _echo([*lines, *report.problems, f"verified {report.files} files: {verdict}"], report.warnings)
+    sys.exit(FAILED if report.problems else 0)
+
+
+def snapshot_names(source: str) -> list[str]:
+    """Return the snapshots of `synod md backup` at a location, and then the complete ones."""
+    from replica.backup.complete.snapshots import CompleteBackups
+    from replica.metadata.backup.repository import Repository
+
+    return Repository(source).snapshots() + CompleteBackups(source).names()
+
+
+@contextmanager
+def metadata_backup(source: str, snapshot: str | None, prefix: str) -> Iterator[tuple[Repository, str]]:
+    """Yield a repository and a snapshot in it: of `synod md backup`, or of one store of a complete backup."""
+    from replica.backup.complete.extraction import extract_store
+    from replica.backup.complete.snapshots import CompleteBackups, choose_complete
+    from replica.metadata.backup.repository import Repository
+
+    if (name := choose_complete(source, snapshot)) is None:
+        repository = Repository(source)
+        yield repository, repository.choose(snapshot)
+        return
+    with ExitStack() as stack:
+        with _backup_errors():
+            repository = stack.enter_context(extract_store(CompleteBackups(source), name, prefix))
+        yield repository, name
+
+
+@contextmanager
+def _backup_errors(*, as_json: bool = False) -> Iterator[None]:
+    from replica.datasets.content.errors import ContentError
+    from replica.storage.snapshots.backup import BackupError
+
+    try:
+        with exit_on_error(as_json=as_json):
+            yield
+    except (BackupError, ContentError, OSError) as error:
+        fail(error, FAILED)
+
+
+def _echo(lines: Iterable[str], warnings: Iterable[str] = ()) -> None:
+    for line in lines:
+        click.echo(printable(line))
+    for warning in warnings:
+        click.echo(printable(f"Warning: {warning}"), err=True)

@@ -1,0 +1,324 @@
+"""`synod backup --all`, and restoring, rehearsing and pruning its snapshots."""
+
+import hashlib
+import json
+import os
+import shutil
+import time
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from replica.backup.complete import creation, locks
+from replica.backup.complete.locks import RepositoryLock
+from replica.backup.complete.pruning import prune
+from replica.backup.complete.snapshots import CompleteBackups, CompleteSnapshot, StoreFiles
+from replica.cli import backup as backup_command
+from replica.client import connect
+from replica.metadata import Metadata
+from replica.metadata.backup.repository import BackupError
+from replica.metadata.mlflow.store import MlflowStore
+from replica.metadata.storage.addresses import root_uri
+from replica.metadata.traces.model import Span, Trace, TraceInfo
+from replica.metadata.traces.store import open_traces
+from replica.metadata.tracking import files
+from replica.storage.snapshots.backup import BackupFooter, BackupHeader
+from tests.support.restores import restorable_store
+from tests.support.traces import read_traces
+from tests.unit.metadata.maintenance.support import NOTES, content_of, files_in, train
+from tests.unit.metadata.maintenance.test_backup import upload
+
+from .test_restore import synod
+
+
+@pytest.fixture
+def root(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    for name in ("home", "artifacts"):
+        monkeypatch.setenv(f"SYNOD_{name.upper()}", str(tmp_path / name))
+    monkeypatch.setenv("SYNOD_DATA_CACHE", str(tmp_path / "cache"))
+    monkeypatch.setenv("SYNOD_DATA_FOLDER", str(tmp_path / "data"))
+    return tmp_path / "artifacts"
+
+
+@pytest.fixture
+def cluster(root, tmp_path, monkeypatch):
+    with restorable_store(tmp_path) as store:
+        monkeypatch.setenv("SYNOD_ENDPOINTS", store.url)
+        yield store
+
+
+@pytest.fixture
+def vision(cluster):
+    md = Metadata(cluster.connect(), prefix="vision/")
+    train(md, "a")
+    return md
+
+
+def back_up(options="", status=0):
+    return json.loads(synod(f"backup backup --all --json {options}", status).stdout)
+
+
+def blob_of(content):
+    return next(Path("backup").rglob(hashlib.sha256(content).hexdigest()), None)
+
+
+def add_trace(md):
+    async def write(store):
+        experiment = await MlflowStore(md._inner(store), root_uri()).experiments.create("traced")
+        traces = await open_traces(md._inner(store).backend)
+        trace = Trace(
+            TraceInfo(trace_id="tr-1", time_ms=1), [Span(trace_id=b"1" * 16, span_id=b"1" * 8)], {"a.png": b"image"}
+        )
+        await traces.write_all(int(experiment), [trace])
+
+    md.store.call(write)
+
+
+def traces_of(md):
+    async def read(store):
+        inner = md._inner(store)
+        return [trace async for _, trace in read_traces(await open_traces(inner.backend), await inner.revision())]
+
+    return md.store.call(read)
+
+
+def lasting_keys(store):
+    return [item for item in store.range(prefix="") if not item.lease]
+
+
+@pytest.mark.heavy
+def test_everything_is_restored_with_its_ids(cluster, vision, root, tmp_path, monkeypatch):
+    monkeypatch.setattr(files, "MANIFEST_BYTES_MAX", 0)
+    nlp = Metadata(vision.store, prefix="nlp/")
+    train(nlp, "b", b"other")
+    nlp.publish(nlp.draft("dataset", "people", data={"id": [1, 2]}))
+    add_trace(nlp)
+    vision.store.put("plain", "1")
+    vision.store.auth.add_user("ann", None)
+    keys, before = lasting_keys(vision.store), files_in(root) | files_in(tmp_path / "data")
+    assert [store["prefix"] for store in back_up()["stores"]] == ["nlp/", "vision/"]
+    train(vision, "lost")
+    shutil.rmtree(root)
+    shutil.rmtree(tmp_path / "data")
+
+    untouched = files_in(Path("backup")), vision.revision()
+    assert "1 users" in synod("restore backup --rehearse").stdout
+    assert (untouched, root.exists()) == ((files_in(Path("backup")), vision.revision()), False)
+    assert "--files" in synod("restore backup --endpoints file:new").stderr
+    synod("restore backup --files")
+    assert files_in(root) | files_in(tmp_path / "data") == before
+    assert "copied 0 of" in synod("restore backup --files").stdout
+    with connect("file:new") as restored:
+        assert lasting_keys(restored) == keys
+        assert Metadata(restored, prefix="nlp/").check_files().faults == []
+    piped = synod("restore backup --extract -").stdout_bytes
+    assert "has no files" in synod("restore - --rehearse", input=piped).stderr
+
+    shutil.rmtree(root)
+    for line in synod("restore backup --files --artifacts moved").stdout.split("root:\n")[1].splitlines():
+        synod(line.removeprefix("synod ") + " --endpoints file:new")
+    with connect("file:new") as restored:
+        assert Metadata(restored, prefix="nlp/").check_files().faults == []
+        assert content_of(Metadata(restored, prefix="vision/").resolve("net@best")) == b"weights0"
+
+
+@pytest.mark.heavy
+def test_one_store_is_taken_from_a_complete_backup_without_the_others_files(cluster, vision, root, tmp_path):
+    nlp = Metadata(vision.store, prefix="nlp/")
+    train(nlp, "b", b"other")
+    add_trace(nlp)
+    nlp.define_type("Data")
+    nlp.put_artifact("Data", uri=str(root / "stores"))
+    traces, name = traces_of(nlp), back_up()["snapshot"]
+    shutil.rmtree(root)
+    assert synod("md restore backup --list").stdout.split() == [name]
+    assert "'nlp/', 'vision/'" in synod("md restore backup", 1).stderr
+    assert "another key prefix" in synod("md restore backup --from-prefix nlp/ --prefix copy/", 1).stdout
+    copy = Metadata(vision.store, prefix="copy/")
+    assert (content_of(copy.resolve("net@best")), traces_of(copy)) == (b"other0", traces)
+    assert b"weights0" not in files_in(root).values()
+    synod("md restore backup --prefix vision/")
+    assert ([run.name for run in vision.find("Train")], vision.check_files().faults) == (["a"], [])
+
+
+def after_the_keys(monkeypatch, action):
+    write = backup_command._write
+
+    def write_and_act(*arguments, **options):
+        summary = write(*arguments, **options)
+        action()
+        return summary
+
+    monkeypatch.setattr(backup_command, "_write", write_and_act)
+
+
+def test_the_files_are_those_of_the_saved_keys_whatever_happens_afterwards(vision, monkeypatch):
+    vision.alias("net@best", None)
+
+    def change():
+        vision.delete(vision.by_name("Train", "a"))
+        vision.gc(grace_s=0)
+        train(vision, "later", b"later")
+        vision.store.compact(vision.revision())
+
+    after_the_keys(monkeypatch, change)
+    assert back_up()["copied_files"] == 3
+    assert (blob_of(b"a") is not None, blob_of(b"later")) == (True, None)
+
+
+def test_a_store_that_appears_after_the_pins_is_pinned_too(vision, monkeypatch):
+    async def find_none(_store):
+        return []
+
+    pins = []
+    monkeypatch.setattr(creation, "find_prefixes", find_none)
+    after_the_keys(monkeypatch, lambda: pins.append(vision.store.count("vision/P/")))
+    assert (back_up()["copied_files"], pins, vision.store.count("vision/P/")) == (3, [0, 1], 0)
+
+
+@pytest.mark.heavy
+def test_an_overwritten_file_is_a_warning_and_is_replaced_only_on_request(vision, root, monkeypatch):
+    run = vision.by_name("Train", "a")
+    upload(vision, run, path := root / "0" / run.mlflow_id / "artifacts" / "last.ckpt", b"first")
+    after_the_keys(monkeypatch, lambda: upload(vision, run, path, b"second"))
+    assert "overwritten" in back_up()["warnings"][0]
+    assert "overwritten" in synod("restore backup --rehearse").stderr
+    path.write_bytes(b"third!")
+    next(root.rglob("0.bin")).write_bytes(b"damaged!")
+    assert "last.ckpt has other content" in synod("restore backup --files", 1).stdout
+    assert (path.read_bytes(), content_of(vision.resolve("net@1"))) == (b"third!", b"weights0")
+    synod("restore backup --files --replace")
+    assert path.read_bytes() == b"second"
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize("remote", [False, True])
+def test_backups_are_incremental_and_pruning_keeps_what_the_others_need(vision, tmp_path, remote):
+    location = f"memory:/{tmp_path}/backup" if remote else "backup"
+    blobs = CompleteBackups(location).repository.directory("blobs")
+
+    def add():
+        return json.loads(synod(f"backup {location} --all --keep 2 --json").stdout)
+
+    def has(content):
+        return any(name.endswith(hashlib.sha256(content).hexdigest()) for name in blobs.files())
+
+    first = add()
+    vision.delete(vision.files(vision.by_name("Train", "a"))[NOTES])
+    train(vision, "b")
+    second = add()
+    assert (first["copied_files"], second["copied_files"], has(b"a")) == (3, 1, True)
+    third = add()
+    assert (third["copied_files"], third["pruned"]["snapshots"], has(b"a")) == (0, [first["snapshot"]], False)
+    assert len(synod(f"restore {location} --list").stdout.splitlines()) == 2
+    synod(f"restore {location} --rehearse --snapshot {second['snapshot']}")
+
+
+@pytest.mark.heavy
+def test_damage_is_found_by_a_rehearsal_and_repaired_on_request(vision):
+    name = back_up()["snapshot"]
+    blob_of(b"a").write_bytes(b"b")
+    blob_of(b"weights0").unlink()
+    output = synod("restore backup --rehearse", 1).stdout
+    assert (output.count("is damaged"), output.count("is missing")) == (1, 1)
+    backups = CompleteBackups("backup")
+    Path(backups.repository.blob(backups.read(name).keys[0]).path).write_bytes(b"")
+    assert "damaged" in synod("restore backup --endpoints file:new", 1).stderr
+    assert not Path("new").exists()
+    snapshot = backups.read(back_up("--repair")["snapshot"])
+    synod("restore backup --rehearse")
+    backups.add(msgspec.structs.replace(snapshot, stores=[msgspec.structs.replace(snapshot.stores[0], catalog=[])]))
+    assert "lacks 2 of its files" in synod("restore backup --rehearse", 1).stdout
+
+
+@pytest.mark.heavy
+def test_only_a_backup_with_all_its_files_is_reported_to_the_replicas(cluster, vision, root, monkeypatch):
+    recorded = []
+    monkeypatch.setattr("replica.storage.data_directory.DataDirectory.record_backup", lambda _: recorded.append(1))
+    (path := next(root.rglob("0.bin"))).unlink()
+    assert (len(back_up(status=1)["problems"]), recorded) == (1, [])
+    path.write_bytes(b"weights0")
+    assert (back_up()["problems"], recorded) == ([], [1])
+    assert Path("backup/cluster").stat().st_mode & 0o077 == 0
+
+
+@pytest.mark.heavy
+def test_a_stopped_store_and_the_backup_of_one_store_are_rehearsed_too(root):
+    with connect("file:store") as store:
+        train(Metadata(store), "a")
+        Metadata(store).backup("one")
+    assert back_up("--endpoints file:store")["copied_files"] == 3
+    shutil.rmtree(root)
+    for location in ("backup", "one"):
+        assert "verified 3 files: the backup can be restored" in synod(f"restore {location} --rehearse").stdout
+    assert not root.exists()
+
+
+@pytest.mark.parametrize(
+    ("command", "status", "message"),
+    [
+        ("backup - --all", 2, "excludes"),
+        ("backup s3://bucket/backup", 2, "need --all"),
+        ("backup backup --all --endpoints 127.0.0.1:1 --timeout 0.05", 5, "127.0.0.1:1"),
+        ("restore . --rehearse", 1, "no finished backup"),
+        ("restore . --folder new", 1, "no finished backup"),
+        ("restore . --files --folder new", 2, "cannot be used"),
+        ("restore . --list --files", 2, "exclude"),
+        ("restore . --artifacts new", 2, "needs --files"),
+        ("restore file --files", 2, "needs the directory"),
+    ],
+)
+def test_a_mistake_is_refused(root, command, status, message):
+    assert message in synod(command, status).stderr
+    assert (Path("new").exists(), CompleteBackups("backup").names()) == (False, [])
+
+
+def add_snapshot(backups, revision, cluster="c", problems=()):
+    stores = [StoreFiles(prefix="md/", root="/", catalog=[], problems=list(problems))]
+    header, footer = BackupHeader(1, cluster, revision), BackupFooter(0, 0, "")
+    return backups.add(CompleteSnapshot(header=header, footer=footer, keys=[], stores=stores))
+
+
+def test_a_cluster_that_came_back_empty_displaces_no_snapshot_and_is_not_restored_by_default(tmp_path):
+    backups = CompleteBackups(tmp_path)
+    good = add_snapshot(backups, 9)
+    assert prune(backups, add_snapshot(backups, 0), 1).snapshots == []
+    with pytest.raises(BackupError, match=good):
+        backups.choose(None)
+    restored = add_snapshot(backups, 1 << 40, "c+0123456789ab")
+    assert (prune(backups, restored, 1).snapshots, backups.choose(None)) == ([], restored)
+
+
+def test_the_last_snapshot_with_all_its_files_is_never_pruned(tmp_path):
+    backups = CompleteBackups(tmp_path)
+    names = [add_snapshot(backups, 1, problems=["missing"] * lacking) for lacking in (0, 0, 1, 1)]
+    assert prune(backups, names[-1], 1).snapshots == [names[0], names[2]]
+
+
+def test_nothing_is_pruned_beside_a_backup_or_a_damaged_snapshot(tmp_path):
+    backups = CompleteBackups(tmp_path)
+    old, new = add_snapshot(backups, 1), add_snapshot(backups, 2)
+    with RepositoryLock(backups.repository, "backup"):
+        (part,) = backups.repository.save_lines([b"1\n"], verify=False)
+        assert prune(backups, new, 1).postponed
+    damaged = tmp_path / "cluster" / "snapshots" / f"{add_snapshot(backups, 3)}.json"
+    damaged.write_text("{")
+    with pytest.raises(BackupError, match="nothing was pruned"):
+        prune(backups, new, 1)
+    damaged.unlink()
+    assert Path(backups.repository.blob(part).path).exists()
+    (killed := tmp_path / "cluster" / "locks" / f"backup-{'0' * 32}").touch()
+    os.utime(killed, (0, time.time() - 2 * locks.STALE_S))
+    assert prune(backups, new, 1).snapshots == [old]
+    assert (Path(backups.repository.blob(part).path).exists(), killed.exists()) == (False, False)
+
+
+def test_a_backup_waits_for_pruning_and_adds_no_snapshot_if_its_lock_has_lapsed(cluster, monkeypatch):
+    backups, waits = CompleteBackups("backup"), []
+    pruning = RepositoryLock(backups.repository, "prune").__enter__()
+    monkeypatch.setattr(locks, "sleep", lambda _: waits.append(pruning.__exit__()))
+    after_the_keys(monkeypatch, lambda: monkeypatch.setattr(locks, "STALE_S", 0))
+    assert "could not be renewed" in synod("backup backup --all", 1).stderr
+    assert (len(waits), backups.names()) == (1, [])
