@@ -30,11 +30,12 @@ def mlflow_environment() -> dict[str, str]:
 
 
 @contextmanager
-def mlflow_server(python: str, database: str, directory: Path) -> Iterator[Server]:
+def mlflow_server(python: str, database: str, directory: Path, *options: str) -> Iterator[Server]:
     """Run a server with one worker on a free port. Its artifacts and its log go to ``directory``."""
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
     command = [python, "-m", "mlflow", "server", "--backend-store-uri", database, "--port", str(port), "--workers", "1"]
+    command += options
     log = directory / "mlflow.log"
     with (
         log.open("w") as output,

@@ -126,6 +126,7 @@ def export_command(
     metavar="DIRECTORY|URL",
     help="The artifact destination of MLflow's server; implies --copy-artifacts.  [default: mlartifacts beside PLACE]",
 )
+@click.option("--workspace", metavar="NAME", help="The workspace of MLflow to import; required if several are in use.")
 @_artifacts_option
 @plan_options
 @store_options
@@ -135,6 +136,7 @@ def import_command(
     place: str,
     copy_artifacts: bool,
     artifacts_from: str | None,
+    workspace: str | None,
     artifacts: str | None,
     dry_run: bool,
     runs: tuple[str, ...],
@@ -171,9 +173,10 @@ def import_command(
                 artifacts=artifacts,
                 copy_artifacts=copy_artifacts or artifacts_from is not None,
                 proxied_from=artifacts_from,
+                workspace=workspace,
             )
-        elif copy_artifacts or artifacts_from:
-            raise click.UsageError("--copy-artifacts and --artifacts-from apply only to mlflow")
+        elif copy_artifacts or artifacts_from or workspace is not None:
+            raise click.UsageError("--workspace, --copy-artifacts and --artifacts-from apply only to mlflow")
         else:
             records = _records(source, place)
     except (ModuleNotFoundError, TransferFileError) as error:

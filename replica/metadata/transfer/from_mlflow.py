@@ -38,6 +38,7 @@ from replica.metadata.transfer.mlflow.schema import REQUIRED_TABLES
 from replica.metadata.transfer.mlflow.source import SourceDatabase, prepare_tables
 from replica.metadata.transfer.mlflow.traces import TraceImporter
 from replica.metadata.transfer.mlflow.versions import VersionImporter
+from replica.metadata.transfer.mlflow.workspaces import select_workspace
 from replica.metadata.transfer.report import ImportReport
 
 
@@ -48,10 +49,16 @@ class MlflowSource(NamedTuple):
     artifacts: str | None = None
     copy_artifacts: bool = False
     proxied_from: str | None = None
+    workspace: str | None = None
 
 
 def read_mlflow(
-    place: str, *, artifacts: str | None = None, copy_artifacts: bool = False, proxied_from: str | None = None
+    place: str,
+    *,
+    artifacts: str | None = None,
+    copy_artifacts: bool = False,
+    proxied_from: str | None = None,
+    workspace: str | None = None,
 ) -> MlflowSource:
     """Name an MLflow store for `import_records`. Raises `TransferFileError` if there is none.
 
@@ -61,9 +68,10 @@ def read_mlflow(
         copy_artifacts: copy the files of runs and logged models into that root.
         proxied_from: where MLflow's server kept the files of ``mlflow-artifacts:`` URIs; by default the directory
             ``mlartifacts`` beside the store, or for PostgreSQL in the working directory.
+        workspace: the one to import; required if several are in use.
     """
     if SCHEME.match(place):
-        return MlflowSource(parse_url(place), artifacts, copy_artifacts, proxied_from)
+        return MlflowSource(parse_url(place), artifacts, copy_artifacts, proxied_from, workspace)
     place = re.sub(r"^sqlite\+\w+:///", "sqlite:///", place)
     is_local = place.startswith(("file:", "sqlite:///")) or os.path.exists(place)
     if not is_local and re.search(r"://|:.*@|password *=", place):
@@ -77,7 +85,7 @@ def read_mlflow(
         path = Path(unquote(re.sub(r"^(sqlite:///|file:(//(localhost)?)?)|\?.*", "", place)))
     if not path.is_file() and (place.startswith("sqlite:") or not path.is_dir()):
         raise TransferFileError(f"{path}: there is no such {'file' if place.startswith('sqlite:') else 'directory'}")
-    return MlflowSource(path, artifacts, copy_artifacts, proxied_from)
+    return MlflowSource(path, artifacts, copy_artifacts, proxied_from, workspace)
 
 
 async def import_mlflow(
@@ -89,6 +97,7 @@ async def import_mlflow(
         async with _open(path) as tables:
             if missing := REQUIRED_TABLES.difference(tables.tables):
                 raise TransferFileError(f"{path}: not an MLflow database: there is no table {min(missing)!r}")
+            await asyncio.to_thread(select_workspace, tables, source.workspace)
             store = MlflowStore(metadata, source.artifacts or artifact_location())
             return await _import(ImportJob(store, tables, progress), source)
     except sqlite3.Error as error:
@@ -129,7 +138,9 @@ async def _import(job: ImportJob, source: MlflowSource) -> ImportReport:
     job.report.renamed += [
         f"the files in {old} are now in {new}" for old, new in moves.roots.items() if old != str(new)
     ]
-    baselines = Baselines(job, str(path or source.path))
+    # An import of all workspaces, as earlier releases made, is another source: what this one lacks was not deleted.
+    workspace = f"\0{source.workspace}" if job.source.excluded else ""
+    baselines = Baselines(job, f"{path or source.path}{workspace}")
     copier = ArtifactCopier(job, proxied_from, moves, enabled=source.copy_artifacts)
     experiments = ExperimentImporter(job, baselines, copier)
     registry = RegistryImporter(job, baselines)

@@ -10,6 +10,7 @@ import signal
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 from pathlib import Path
 from typing import NamedTuple
 
@@ -231,3 +232,27 @@ def test_the_traces_and_prompts_of_a_moved_directory_are_read_back(tmp_path):
         report = json.loads(run_import(endpoint, str(moved), "--artifacts", root, "--json").stdout)
         assert (report["added"]["traces"], report["left_out"]) == (3, {})
         assert read_traces(python, console.url, tmp_path) == before
+
+
+@pytest.mark.parametrize("kind", ["sqlite", "postgresql"])
+def test_two_workspaces_are_imported_one_at_a_time(tmp_path, monkeypatch, kind):
+    monkeypatch.chdir(tmp_path)
+    python, root, program = mlflow_python(), str(tmp_path / "root"), PROGRAMS / "fill_workspaces.py"
+    server = postgresql_server() if kind == "postgresql" else nullcontext(f"sqlite:///{tmp_path}/mlflow.db")
+    with server as database, replica_process(tmp_path / "replica") as endpoint:
+        with mlflow_server(python, database, tmp_path, "--enable-workspaces") as (url, _):
+            run_script(python, program, url, cwd=tmp_path)
+        refused = run_import(endpoint, database)
+        assert (refused.exit_code, "'acme', 'default'" in refused.stderr) == (1, True)
+        for workspace in ("acme", "default"):
+            prefix = ("--prefix", f"{workspace}/")
+            options = ("--workspace", workspace, "--copy-artifacts", "--artifacts", root, "--json", *prefix)
+            report = json.loads(run_import(endpoint, database, *options).stdout)
+            assert (report["conflicts"], report["renamed"], list(report["left_out"])) == (
+                [],
+                [],
+                ["rows of other workspaces"],
+            )
+            assert report["tables"]["runs"] == report["tables"]["spans"] == {"imported": 1, "left": 1}
+            with console_process(endpoint, root, *prefix) as console:
+                run_script(python, program, console.url, "check", workspace, cwd=tmp_path)

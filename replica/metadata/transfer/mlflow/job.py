@@ -80,6 +80,8 @@ class ImportJob:
             for row in self.source.scan(table):
                 self.leave(table, table.replace("_", " ") + " in the directory")
                 self.conflict(f"{row['path']} is left out: {row['problem']}")
+        for table, rows in self.source.excluded.items():
+            self.leave(table, "rows of other workspaces", rows)
         for table, counts in self.report.tables.items():
             rest = max(0, self.source.tables[table] - counts.imported - counts.left)
             if table in DERIVED_TABLES:

@@ -41,16 +41,16 @@ class RegistryImporter:
     def __init__(self, job: ImportJob, baselines: Baselines) -> None:
         self._job, self._backend, self._keys = job, job.backend, job.keys
         self._baselines, self._registry = baselines, job.store.registry
-        self._models: dict[tuple[str | None, str], AnyObject] = {}
-        """The context of each model here, by its workspace and name in the source."""
+        self._models: dict[str, AnyObject] = {}
+        """The context of each model here, by its name in the source."""
 
-    def context(self, name: str, workspace: str | None) -> AnyObject | None:
+    def context(self, name: str) -> AnyObject | None:
         """Return the context of a model of the source, or None if it is not imported."""
-        return self._models.get((workspace, name)) or self._models.get((None, name))
+        return self._models.get(name)
 
-    def name_here(self, name: str, workspace: str | None = "default") -> str:
+    def name_here(self, name: str) -> str:
         """Return the name that a model of the source has here."""
-        return name if (here := self.context(name, workspace)) is None else here.name or ""
+        return name if (here := self.context(name)) is None else here.name or ""
 
     def with_names(self, tags: dict[str, str], key: str = LINKED_PROMPTS_TAG) -> dict[str, str]:
         """Use the names that models have here in a tag that lists versions, by default those of prompts."""
@@ -101,7 +101,7 @@ class RegistryImporter:
             await job.record(origin, b"%d" % here.id)
         job.count("models", added=here is None, there=here is not None)
         here = here or await self._create_model(row, origin)
-        pairs = job.source.pairs("registered_model_tags", name=given, workspace=row["workspace"])
+        pairs = job.source.pairs("registered_model_tags", name=given)
         tags = job.storable("registered_model_tags", pairs) | description_tag(job, row)
         merge, ours = await self._baselines.load("registered_models", here.id), await self._fields(here)
         await merge.adopt(job.origin_key("tags", here.id), fingerprint(tags), prefixed("tags", tags))
@@ -114,7 +114,7 @@ class RegistryImporter:
         await merge.commit()
         if here.name != given:
             job.report.renamed.append(f"the model {given!r} is {here.name!r} here")
-        self._models[row["workspace"], given] = here
+        self._models[given] = here
         job.imported("registered_models")
 
     async def _fields(self, here: AnyObject) -> dict[str, Any]:

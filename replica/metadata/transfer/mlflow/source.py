@@ -71,6 +71,8 @@ class SourceDatabase:
         self, db: sqlite3.Connection, counts: Mapping[str, int] | None = None, bulk: BulkReader | None = None
     ) -> None:
         self._db, self._bulk = db, bulk or SqliteBulkReader(db)
+        self.excluded: dict[str, int] = {}
+        """How many of each table's rows belong to other workspaces than the one that is imported."""
         if counts is None:
             found = db.execute("SELECT name FROM sqlite_master WHERE type = 'table'").fetchall()
             counts = {name: count_rows(db, name) for (name,) in found if not name.startswith("sqlite_")}
@@ -78,6 +80,14 @@ class SourceDatabase:
         """The number of rows of each table."""
         self.has_gaps = bool(counts.get("damaged_entries"))
         """True if an entity may be missing although it was not deleted."""
+
+    def has_column(self, table: str, column: str) -> bool:
+        """Return True if a table of the temporary database has a column."""
+        return column in column_names(self._db, table)
+
+    def execute(self, statement: str, **parameters: object) -> sqlite3.Cursor:
+        """Query or change the temporary database."""
+        return self._db.execute(statement, parameters)
 
     def scan(self, table: str, **equal: object) -> Iterator[Row]:
         """Yield the rows that have the given values, in the order of their insertion."""

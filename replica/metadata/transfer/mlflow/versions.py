@@ -54,8 +54,8 @@ class VersionImporter:
         await self._job.each(self._job.source.scan("registered_models"), self._import_versions)
 
     async def _import_versions(self, model: Row) -> None:
-        job, owner = self._job, {"name": model["name"], "workspace": model["workspace"]}
-        if (context := self._models.context(str(model["name"]), model["workspace"])) is None:
+        job, owner = self._job, {"name": model["name"]}
+        if (context := self._models.context(str(model["name"]))) is None:
             return
         name = context.name or ""
         versions: dict[str, Artifact] = {}
@@ -184,14 +184,12 @@ class VersionImporter:
         storage = str(row["storage_location"] or source)
         for _ in range(COPIES_MAX):  # older schemas have no storage location
             match = _VERSION_URI.fullmatch(storage)
-            original = match and self._job.source.first(
-                "model_versions", name=match[1], version=int(match[2]), workspace=row["workspace"]
-            )
+            original = match and self._job.source.first("model_versions", name=match[1], version=int(match[2]))
             if not original:
                 break
             storage = str(original["storage_location"] or original["source"])
         if match := _VERSION_URI.fullmatch(source):
-            source = f"models:/{self._models.name_here(match[1], row['workspace'])}/{match[2]}"
+            source = f"models:/{self._models.name_here(match[1])}/{match[2]}"
         storage, files = await self._locate(self._moves.locate(storage), row["run_id"])
         details = mapping.VersionDetails(
             source=source,
