@@ -106,6 +106,7 @@ nav:
       - reference/metrics.md
       - reference/mlflow.md
       - reference/protocols.md
+      - reference/storage.md
       - reference/performance.md
       - reference/study.md
       - reference/stability.md

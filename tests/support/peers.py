@@ -16,8 +16,12 @@ OFFLINE_ENVIRONMENT = {
     "AWS_SECRET_ACCESS_KEY": "dummy",
     "AWS_EC2_METADATA_DISABLED": "true",
     "DO_NOT_TRACK": "true",
+    "FSSPEC_GCS_TOKEN": "anon",
+    "GCSFS_EXPERIMENTAL_ZB_HNS_SUPPORT": "false",  # it would use gRPC, which no mock serves
+    "GCSFS_NO_TELEMETRY": "true",  # it would probe the metadata server
     "HF_HUB_DISABLE_TELEMETRY": "1",
     "MLFLOW_DISABLE_TELEMETRY": "true",
+    "NO_GCE_CHECK": "true",
     "SE_AVOID_STATS": "true",
     "SE_OFFLINE": "true",
 }
@@ -32,7 +36,7 @@ def pytest_configure(config):
     patch = pytest.MonkeyPatch()
     config.add_cleanup(patch.undo)
     patch.setenv("PATH", str(PEERS_DIRECTORY / "bin"), prepend=os.pathsep)
-    for name in [name for name in os.environ if name.startswith(("AWS_", "FSSPEC_S3"))]:
+    for name in [name for name in os.environ if name.startswith(("AWS_", "AZURE_", "FSSPEC_", "GOOGLE_"))]:
         patch.delenv(name)
     for name, value in OFFLINE_ENVIRONMENT.items():
         patch.setenv(name, value)
@@ -40,7 +44,10 @@ def pytest_configure(config):
     refusing = socket.socket()
     config.add_cleanup(refusing.close)
     refusing.bind(("127.0.0.1", 0))
-    patch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{refusing.getsockname()[1]}")
+    url = f"http://127.0.0.1:{refusing.getsockname()[1]}"
+    patch.setenv("AWS_ENDPOINT_URL", url)
+    patch.setenv("STORAGE_EMULATOR_HOST", url)
+    patch.setenv("AZURE_STORAGE_CONNECTION_STRING", f"AccountName=dummy;AccountKey=ZHVtbXk=;BlobEndpoint={url}/dummy")
     if config.getoption("peers"):
         config.pluginmanager.register(PeersOnly())
 

@@ -10,7 +10,6 @@ import io
 import os
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
 from typing import Any, TypeAlias
 
 from replica.datasets.content.digests import for_each
@@ -77,14 +76,10 @@ def remove_tree(source: Source) -> None:
         with suppress(NoData):
             source.retry(lambda: system.rm_file(name))
 
-    def remove_directory(name: str) -> None:
-        if system.exists(name):  # in an object store, a directory disappears with its last file
-            with suppress(OSError, ValueError):
-                system.rmdir(name)
-
     for_each(remove_object, [name for name, info in found.items() if info["type"] != "directory"], remote=True)
     for name in sorted((name for name, info in found.items() if info["type"] == "directory"), reverse=True):
-        source.retry(partial(remove_directory, name))
+        with suppress(Exception):  # the files are gone, and in most object stores their directories with them
+            system.rmdir(name)
 
 
 class RemoteReader(io.RawIOBase):

@@ -46,6 +46,11 @@ class StreamingS3FileSystem(S3FileSystem):  # type: ignore[misc]
         bucket, key, _ = super().split_path(path.replace("?", "\0"))
         return bucket, key.replace("\0", "?"), None
 
+    def rmdir(self, path: str) -> None:
+        """Remove an empty directory. Servers that are built on a file system, such as SeaweedFS, keep listing it."""
+        bucket, key, _ = self.split_path(path.rstrip("/"))
+        self.call_s3("delete_object", Bucket=bucket, Key=f"{key}/")
+
     async def _cat_file(
         self, path: str, version_id: str | None = None, start: int | None = None, end: int | None = None, **options: Any
     ) -> bytes:

@@ -15,7 +15,6 @@ from replica.metadata import AsyncMetadata
 from tests.integration.console.support import served
 from tests.support.mlflow import mlflow_python, run_script
 from tests.support.s3 import BUCKET, s3_client, s3_server
-from tests.support.traces import TraceClient, span, trace_id
 
 pytestmark = [pytest.mark.peers, pytest.mark.timeout(600)]
 
@@ -57,27 +56,6 @@ async def test_a_transfer_holds_a_small_part_of_a_large_file_in_memory(proxy):
         assert tracemalloc.get_traced_memory()[1] < 48 << 20
     finally:
         tracemalloc.stop()
-
-
-async def test_a_name_that_is_both_an_object_and_a_prefix_is_listed(proxy, s3_url):
-    with closing(s3_client(s3_url)) as s3:
-        for key in ("run/model", "run/model/weights"):
-            s3.put_object(Bucket=BUCKET, Key=f"team/{key}", Body=b"x")
-    assert {each["path"] for each in (await proxy.get(f"{PROXY}?path=run")).json()["files"]} == {"model"}
-
-
-async def test_spans_are_written_read_and_removed(proxy, s3_url):
-    def span_files():
-        with closing(s3_client(s3_url)) as s3:
-            listing = s3.list_objects_v2(Bucket="models", Prefix="team/stores/").get("Contents", [])
-        return [each["Key"] for each in listing if each["Key"].endswith(".json.gz")]
-
-    client, identity = TraceClient(proxy), trace_id(1)
-    for number in (1, 2, 2):
-        (await client.export(span(identity, number))).raise_for_status()
-    assert len((await client.get(identity))["spans"]) == len(span_files()) == 2
-    await client.post("traces/delete-traces", {"experiment_id": "0", "request_ids": [identity]})
-    assert not span_files()
 
 
 def parts_in_progress(s3_url, path):

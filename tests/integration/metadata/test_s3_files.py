@@ -1,4 +1,4 @@
-"""Files on S3, against SeaweedFS on loopback."""
+"""Multipart uploads to S3, against SeaweedFS on loopback. What any storage must do is in ``../storage``."""
 
 import random
 import tracemalloc
@@ -9,7 +9,6 @@ import pytest
 import synod
 from replica.datasets.content import Changed, download, upload
 from replica.metadata.tracking.files import fetch_files
-from tests.support.file_names import log_back_up_restore_and_delete
 from tests.support.local_store import lasting_tmp_path  # noqa: F401 - a fixture
 from tests.support.s3 import BUCKET, s3_client, s3_server
 from tests.support.trainings import Workstation, stop_local_replica
@@ -37,28 +36,6 @@ def s3(s3_url, tmp_path, monkeypatch):
 @pytest.fixture
 def driver():
     return pytest.importorskip("replica.datasets.content.s3")
-
-
-async def test_names_are_literal(s3, tmp_path, monkeypatch):
-    def list_names(location):
-        listing = s3.list_objects_v2(Bucket=BUCKET, Prefix=location.removeprefix(f"s3://{BUCKET}/") + "/")
-        return [item["Key"].rpartition("/")[2] for item in listing["Contents"]]
-
-    await log_back_up_restore_and_delete(f"s3://{BUCKET}/names", tmp_path, monkeypatch, list_names)
-
-
-def test_changes_by_another_client_are_seen(s3):
-    with synod.connect("memory:") as store:
-        md = synod.Metadata(store)
-
-        def count_rows():
-            return len(md.open(md.draft("dataset", "sales", data=f"s3://{BUCKET}/sales/")).to_pandas())
-
-        for name, rows, total in [("a.csv", 1, 1), ("a.csv", 3, 3), ("b::[1]#.csv", 2, 5)]:
-            s3.put_object(Bucket=BUCKET, Key=f"sales/{name}", Body=b"x,y\n" + b"1,2\n" * rows)
-            assert count_rows() == total
-        s3.delete_object(Bucket=BUCKET, Key="sales/a.csv")
-        assert count_rows() == 2
 
 
 def test_no_part_is_held_in_memory_however_large(s3, driver, tmp_path, monkeypatch):

@@ -1,18 +1,14 @@
-"""The commands that free space, and deletion and garbage collection on a real S3 server."""
+"""The commands that free space."""
 
 import json
-from contextlib import closing
 
 import pytest
 from click.testing import CliRunner
 
 import synod
 from replica.cli import main
-from replica.client import connect_async
 from replica.metadata import AsyncMetadata
-from replica.metadata.storage.file_paths import upload_directory
-from tests.support.s3 import BUCKET, s3_client, s3_server
-from tests.support.space import contents, create_delete_and_collect, train
+from tests.support.space import contents, train
 
 
 @pytest.fixture(autouse=True)
@@ -78,22 +74,3 @@ def test_a_restored_store_never_collects_the_files_of_the_original(root, tmp_pat
     assert "net@1 is purged" in command("md", "delete", "--filter", "id > 0", "--yes")
     command("md", "gc", "--grace", 0, "--unregistered", "--legacy")
     assert contents(root) == [b"plot", b"weights"]
-
-
-@pytest.mark.peers
-@pytest.mark.timeout(600)
-async def test_ten_rounds_on_s3(tmp_path, monkeypatch):
-    monkeypatch.setenv("SYNOD_ARTIFACTS", root := f"s3://{BUCKET}/team")
-    with s3_server(tmp_path) as url, closing(s3_client(url)) as s3:
-        monkeypatch.setitem(pytest.importorskip("fsspec.config").conf, "s3", {"endpoint_url": url})
-
-        def list_root():
-            return [(item["Key"], item["Size"]) for item in s3.list_objects_v2(Bucket=BUCKET)["Contents"]]
-
-        async with connect_async("memory:") as store:
-            await create_delete_and_collect(md := AsyncMetadata(store), root, list_root)
-            stray = upload_directory((await md.usage()).store, 1, "f-" + "0" * 32)
-            s3.put_object(Bucket=BUCKET, Key=f"team/{stray}/file", Body=b"x")
-            assert list((await md.gc(unregistered=True)).files_left) == ["grace"]
-            assert (await md.gc(unregistered=True, grace_s=0)).files.bytes == 1
-            assert sorted(size for _, size in list_root()) == [4, 7]

@@ -55,24 +55,6 @@ async def new_run(proxy):
     return info["run_id"], info["artifact_uri"].removeprefix("mlflow-artifacts:/")
 
 
-@either_storage
-async def test_files_are_uploaded_listed_downloaded_and_deleted(proxy):
-    for name, content in {"a/b/c.txt": b"old", "a/[x]*.bin": b"", "a/x1.bin": b"\0\1", "a/ü ::.txt": b"u"}.items():
-        assert (await proxy.http.put(f"{PROXY}/{name}", content=content)).json() == {}
-    await proxy.http.put(f"{PROXY}/a/b/c.txt", content=b"0123456789")
-    assert await listed(proxy, "a") == {"[x]*.bin": 0, "b": None, "x1.bin": 2, "ü ::.txt": 1}
-    assert await listed(proxy, "a/b/c.txt") == await listed(proxy, "missing") == {}
-    assert (await proxy.http.get(f"{PROXY}/a/b/c.txt")).content == b"0123456789"
-    for wanted, status, content in [("2-4", 206, b"234"), ("7-", 206, b"789"), ("-2", 206, b"89"), ("10-", 416, b"")]:
-        response = await proxy.http.get(f"{PROXY}/a/b/c.txt", headers={"range": f"bytes={wanted}"})
-        assert (response.status_code, response.content) == (status, content)
-    await proxy.http.delete(f"{PROXY}/a/[x]*.bin")
-    await proxy.http.delete(f"{PROXY}/a/b")
-    assert await listed(proxy, "a") == {"x1.bin": 2, "ü ::.txt": 1}
-    for missing in ("a/b/c.txt", "a"):
-        assert (await proxy.http.get(f"{PROXY}/{missing}")).json()["error_code"] == "RESOURCE_DOES_NOT_EXIST"
-
-
 @pytest.mark.parametrize(
     "path", ["..%2Fsecret", "%2e%2e/secret", "a/%252e%252e/%252e%252e/secret", "..%5Csecret", "%2Fsecret", "a%00b"]
 )
@@ -124,14 +106,6 @@ async def test_no_symbolic_link_leaves_the_root(proxy):
     await proxy.http.delete(f"{PROXY}/directory")
     assert sorted(each.name for each in proxy.root.parent.iterdir()) == ["root", "secret"]
     assert (proxy.root.parent / "secret").read_text() == "secret"
-
-
-@either_storage
-async def test_a_file_and_a_directory_do_not_replace_each_other_and_the_root_stays(proxy):
-    await proxy.http.put(f"{PROXY}/a/b", content=b"kept")
-    for method, path in [("DELETE", ""), *(("PUT", each) for each in ("a", "a/b/c", "a/b/c/d", "", "n" * 256))]:
-        assert (await proxy.http.request(method, f"{PROXY}/{path}", content=b"x")).status_code == 400
-    assert (await proxy.http.get(f"{PROXY}/a/b")).content == b"kept"
 
 
 @pytest.mark.parametrize(

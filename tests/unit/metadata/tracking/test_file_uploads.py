@@ -15,7 +15,7 @@ from replica.metadata.tracking import file_queue, files
 from replica.metadata.tracking.file_queue import FileQueue
 from replica.metadata.tracking.files import StorageUnreachable, UploadFailed, fetch_files
 from replica.metadata.tracking.recovery import spooled_runs, upload_run
-from tests.support.file_names import contents, log_back_up_restore_and_delete, make
+from tests.support.file_names import contents, make
 from tests.support.trainings import TIMEOUT_S
 
 
@@ -169,16 +169,6 @@ async def test_an_asyncio_run_waits_for_its_uploads():
         async with md.execution("Train") as run:
             assert await run.log_artifact(b"a", "a", background=True) is None
         assert (await md.files(run.id))["a"].revision < run.execution.revision
-
-
-@pytest.mark.parametrize("scheme", ["", "memory:/"])
-async def test_names_are_literal(tmp_path, monkeypatch, scheme):
-    system = pytest.importorskip("fsspec").filesystem("memory" if scheme else "file")
-
-    def list_names(location):
-        return [name.rpartition("/")[2] for name in system.find(location.removeprefix(scheme))]
-
-    await log_back_up_restore_and_delete(f"{scheme}{tmp_path}", tmp_path, monkeypatch, list_names)
 
 
 def test_a_file_that_cannot_be_removed_keeps_no_other(tmp_path):
