@@ -24,6 +24,7 @@ from replica.kv import artifact_roots
 from replica.metadata.backend import Backend
 from replica.metadata.backup.creation import SavedFiles, SnapshotWriter
 from replica.metadata.backup.repository import BackupError
+from replica.metadata.errors import WrongLayout
 from replica.metadata.maintenance import to_root
 from replica.metadata.model import Artifact
 from replica.metadata.storage.addresses import ROOT_VARIABLE, root_uri
@@ -35,7 +36,7 @@ from replica.metadata.store import AsyncMetadata
 from replica.storage.snapshots.backup import BackupHeader, BackupReader
 
 from .locks import RepositoryLock
-from .scratch import file_index, find_stores, scratch_directory
+from .scratch import UNREADABLE, file_index, find_stores, scratch_directory
 from .snapshots import CompleteBackups, CompleteSnapshot, StoreFiles
 
 ATTEMPTS: Final = 3
@@ -161,7 +162,7 @@ class CompleteBackup:
             for prefix in prefixes:
                 try:
                     await pins.enter_async_context(Backend(inner, prefix=prefix).files.pin())
-                except (PermissionDenied, StorageFull) as error:  # a file that is collected meanwhile is then reported
+                except (PermissionDenied, StorageFull, WrongLayout) as error:  # a file that is lost is then reported
                     self._report.warnings.append(f"the files of {prefix} were not pinned: {error.reason}")
 
         try:
@@ -209,7 +210,13 @@ class CompleteBackup:
     ) -> SavedFiles:
         metadata, roots = AsyncMetadata(index, prefix=prefix), [access.root, *self._included]
         writer = SnapshotWriter(metadata, self._repository, roots, access.options, verify=self._verify)
-        return await writer.save_all_files(revision, digests, self._progress)
+        try:
+            await metadata.backend.db.open()
+            return await writer.save_all_files(revision, digests, self._progress)
+        except ContentError:
+            raise
+        except UNREADABLE as error:  # one team's keys must not keep the others from being backed up
+            return SavedFiles([], [f"its files cannot be listed: {error}"], [], {})
 
 
 async def _find_rewritten(prefix: str, mismatched: Mapping[str, Artifact], live: AsyncStore) -> list[str]:

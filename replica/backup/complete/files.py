@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import posixpath
+from collections import Counter
 from collections.abc import Iterable, Iterator
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
 from replica.datasets.content.digests import Progress, ProgressMeter
-from replica.datasets.content.errors import Changed, NoData
+from replica.datasets.content.errors import Changed, ContentError, NoData, UnsafeName
 from replica.datasets.content.listing import check_name
 from replica.datasets.content.sources import Source
 from replica.metadata.assets.stored_files import map_in_threads, path_in, require_inside
@@ -18,6 +20,9 @@ from replica.metadata.backup.trace_files import TRACES
 from replica.metadata.storage.file_paths import parse_path
 
 from .snapshots import CompleteBackups, CompleteSnapshot
+
+FAILURES_MAX: Final = 10
+"""After this many files in a row could not be written to a root, its others are skipped."""
 
 
 class FilesReport(msgspec.Struct, kw_only=True):
@@ -45,11 +50,12 @@ class Placement(NamedTuple):
 
     @property
     def target(self) -> Source:
-        return Source(self.root).child(self.path)
+        """The file to write. Raises `UnsafeName` if its name or a symbolic link leads out of the root."""
+        return require_inside(self.root, Source(self.root).child(check_name(self.path)))
 
 
 def place_files(entries: Iterable[CatalogEntry], new_root: str | None) -> Iterator[Placement]:
-    """Yield the files of a catalog, in the roots where they were or in ``new_root``. Raises `UnsafeName`."""
+    """Yield the files of a catalog, in the roots where they were or in ``new_root``."""
     for entry in entries:
         group = parse_path(f"/{entry.path}")
         is_immutable = (
@@ -61,7 +67,7 @@ def place_files(entries: Iterable[CatalogEntry], new_root: str | None) -> Iterat
                 path = inside
             elif file.uri:
                 root, path = file.uri.rpartition("/")[0] + "/", file.name
-            yield Placement(root, check_name(path), file, is_immutable or file.is_manifest)
+            yield Placement(root, posixpath.normpath(path).lstrip("/"), file, is_immutable or file.is_manifest)
 
 
 def restore_files(
@@ -90,34 +96,52 @@ def restore_files(
 def copy_files(
     repository: Repository, placements: Iterable[Placement], *, replace: bool = False, progress: Progress | None = None
 ) -> FilesReport:
-    """Copy files out of a repository. Nothing is copied if a symbolic link leads one out of its root."""
+    """Copy files out of a repository. A file or a root that cannot be written stops no other."""
     report, by_target = FilesReport(), dict[tuple[str, str], Placement]()
     # The content that the store records comes before what was found in a directory, which has a stamp.
     for placement in sorted(placements, key=lambda each: bool(each.file.stamp)):
         first = by_target.setdefault(placement[:2], placement)
         if first.file.digest != placement.file.digest and bool(first.file.stamp) == bool(placement.file.stamp):
-            report.problems.append(f"{first.target.uri}: the backup has several contents for it; the first is restored")
-    for placement in by_target.values():
-        require_inside(placement.root, placement.target)
+            report.problems.append(
+                f"{first.root}{first.path}: the backup has several contents for it; the first is restored"
+            )
+    failures, skipped = Counter[str](), list[str]()
     meter = ProgressMeter(progress, sum(placement.file.size for placement in by_target.values()))
 
     def restore(placement: Placement) -> int | None:
-        file, target = placement.file, placement.target
-        # In an object store, comparing the content costs as much as the copy.
-        compares_content = replace or target.path is not None or not placement.is_immutable
-        is_intact, copied = has_content(target, file.size, file.digest if compares_content else ""), None
-        if is_intact is False and not (replace or placement.is_immutable):
-            report.problems.append(f"{target.uri} has other content now, and keeps it; --replace overwrites it")
-        elif not is_intact:
-            try:
-                copy_file(repository.blob(file.digest), target, file.size, file.digest)
-                copied = file.size
-            except (Changed, NoData) as error:
-                report.problems.append(f"{target.uri}: the backup is damaged: {error}")
-        meter.add(file.size)
+        root, copied = placement.root, None
+        try:
+            if failures[root] >= FAILURES_MAX:
+                skipped.append(root)
+            else:
+                copied = _copy_file(repository, placement, report.problems, replace=replace)
+                failures[root] = 0
+        except (ContentError, OSError) as error:
+            failures[root] += not isinstance(error, UnsafeName)
+            report.problems.append(f"{root}{placement.path} is not restored: {error}")
+        meter.add(placement.file.size)
         return copied
 
     sizes = [size for size in asyncio.run(map_in_threads(restore, list(by_target.values()))) if size is not None]
+    report.problems += [f"{root}: {count} further files were not tried" for root, count in Counter(skipped).items()]
     report.files, report.copied_files, report.copied_bytes = len(by_target), len(sizes), sum(sizes)
     report.problems.sort()
     return report
+
+
+def _copy_file(repository: Repository, placement: Placement, problems: list[str], *, replace: bool) -> int | None:
+    """Copy a file unless its place has it, and return its size if it was copied."""
+    file, target = placement.file, placement.target
+    # In an object store, comparing the content costs as much as the copy.
+    compares_content = replace or target.path is not None or not placement.is_immutable
+    is_intact = has_content(target, file.size, file.digest if compares_content else "")
+    if is_intact is False and not (replace or placement.is_immutable):
+        problems.append(f"{target.uri} has other content now, and keeps it; --replace overwrites it")
+    elif not is_intact:
+        try:
+            copy_file(repository.blob(file.digest), target, file.size, file.digest)
+        except (Changed, NoData) as error:
+            problems.append(f"{target.uri}: the backup is damaged: {error}")
+        else:
+            return file.size
+    return None

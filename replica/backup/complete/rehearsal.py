@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
@@ -30,7 +31,7 @@ from replica.metadata.traces.files import TraceFiles
 from replica.storage.snapshots.backup import BackupReader
 
 from .files import Placement, copy_files, place_files
-from .scratch import TIMEOUT_S, find_stores, scratch_directory, scratch_store
+from .scratch import TIMEOUT_S, UNREADABLE, find_stores, scratch_directory, scratch_store
 from .snapshots import CompleteBackups, StoreFiles, choose_complete
 
 
@@ -91,8 +92,9 @@ def _rehearse_complete(backups: CompleteBackups, name: str, progress: Progress |
                 copy_files(
                     backups.repository, place_files((each for each in entries if each.object == TRACES), trace_root)
                 )
-                faults = store.call(partial(_check_catalog, files, entries, trace_root, revision))
-                report.problems += [f"{files.prefix} {fault}" for fault in faults]
+                with suppress(*UNREADABLE):  # the check of the keys has reported it
+                    faults = store.call(partial(_check_catalog, files, entries, trace_root, revision))
+                    report.problems += [f"{files.prefix} {fault}" for fault in faults]
     placements = [placement for entries in catalogs.values() for placement in place_files(entries, None)]
     report.contents = f"snapshot {name}, {report.contents},"
     report.files = len({placement.file.digest for placement in placements})
@@ -133,7 +135,11 @@ def _check_keys(file: Path, store: Store, revision: int) -> RehearsalReport:
     if (restored := store.count(prefix=b"", revision=revision)) != footer.keys:
         report.problems.append(f"the restored store has {restored} keys instead of {footer.keys}")
     for prefix in find_stores(file):
-        checked = store.call(partial(check, prefix=prefix, at=revision))
+        try:
+            checked = store.call(partial(check, prefix=prefix, at=revision))
+        except UNREADABLE as error:
+            report.problems.append(f"{prefix} cannot be checked: {error}")
+            continue
         report.objects[prefix] = checked.objects
         report.problems += [f"{prefix} {fault}" for fault in checked.faults]
     return report

@@ -8,10 +8,12 @@ from contextlib import AsyncExitStack, contextmanager
 from pathlib import Path
 from typing import Final
 
+import msgspec
 from msgspec.structs import replace
 
 from replica.backup.restore import restore_embedded
 from replica.client import Store, connect
+from replica.metadata.errors import WrongLayout
 from replica.metadata.storage.discovery import PrefixDetector
 from replica.metadata.storage.holds import hold_revisions
 from replica.metadata.storage.keys import Keys
@@ -19,6 +21,9 @@ from replica.storage.snapshots.backup import BackupReader, write_backup
 
 TIMEOUT_S: Final = 600.0
 """The store shares its process with the work on it, and cannot be unavailable."""
+
+UNREADABLE: Final = (WrongLayout, ValueError, msgspec.MsgspecError)
+"""What reading a metadata store raises if it is of a later release, or if any writer has put nonsense into its keys."""
 
 
 @contextmanager
@@ -48,7 +53,7 @@ def find_stores(file: Path) -> list[str]:
     detector = PrefixDetector()
     with BackupReader(file) as reader:
         for item in reader.items():
-            detector.add(item.key)
+            detector.add(item.key, item.value)
     return [] if reader.header.per_key else detector.prefixes
 
 

@@ -18,6 +18,7 @@ from replica.cli.exit_status import NOT_FOUND, USAGE, exit_on_error, fail
 from replica.cli.local_store import with_local_default
 from replica.cli.status import table
 from replica.output import printable
+from replica.teams import environment_prefix
 
 if TYPE_CHECKING:
     from replica.metadata import Metadata
@@ -57,12 +58,12 @@ def open_metadata(*, prefix: str, as_json: bool, strict: bool = False, **connect
 
 
 def check_default_prefix(metadata: Metadata, outcome: str) -> None:
-    """Without ``--prefix``, name the cluster's other metadata stores: in an error if the default one is empty."""
+    """Unless a prefix is given, name the cluster's other metadata stores: in an error if the default one is empty."""
     from replica.metadata.storage.discovery import find_prefixes
     from replica.metadata.storage.keys import Keys
 
     context = click.get_current_context()
-    if context.get_parameter_source("prefix") is not ParameterSource.DEFAULT:
+    if context.get_parameter_source("prefix") is not ParameterSource.DEFAULT or environment_prefix(""):
         return
     default = context.params["prefix"]
     if others := [prefix for prefix in metadata.store.call(find_prefixes) if prefix != default]:

@@ -11,6 +11,7 @@ from replica.client.ranges import PAGE_KEYS_MAX, successor
 from replica.kv.operations import Ranged
 from replica.metadata.errors import InvalidValue
 from replica.metadata.storage.keys import PREFIX_BYTES_MAX, Keys
+from replica.metadata.storage.reads import read_keys
 
 _LAYOUT: Final = b"layout"
 _COMPANIONS: Final = (b"summarised", b"types")
@@ -29,9 +30,9 @@ class PrefixDetector:
         """The prefixes found so far, sorted."""
         return sorted(self._prefixes)
 
-    def add(self, key: bytes) -> None:
-        """Examine the next key."""
-        if key.endswith(_LAYOUT) and len(key) <= PREFIX_BYTES_MAX + len(_LAYOUT):
+    def add(self, key: bytes, value: bytes | None = None) -> None:
+        """Examine the next key. Without values, an application's keys of the same names pass for a store."""
+        if key.endswith(_LAYOUT) and len(key) <= PREFIX_BYTES_MAX + len(_LAYOUT) and (value is None or value.isdigit()):
             self._candidates.add(key.removesuffix(_LAYOUT))
         elif key.endswith(_COMPANIONS):
             for prefix in self._candidates.intersection(map(key.removesuffix, _COMPANIONS)):
@@ -55,4 +56,6 @@ async def find_prefixes(store: AsyncStore) -> list[str]:
                 if not (page.more and page.items):
                     break
                 start = successor(page.items[-1].key)
-    return detector.prefixes
+    layouts = await read_keys(store.read, [Keys(prefix).layout for prefix in detector.prefixes], 0)
+    found = zip(detector.prefixes, layouts, strict=True)
+    return [prefix for prefix, got in found if got.item is not None and got.item.value.isdigit()]

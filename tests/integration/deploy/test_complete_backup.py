@@ -256,6 +256,28 @@ def test_a_stopped_store_and_the_backup_of_one_store_are_rehearsed_too(root):
     assert not root.exists()
 
 
+@pytest.mark.heavy
+def test_odd_keys_and_addresses_keep_no_other_store_from_being_saved_and_restored(vision, root, tmp_path):
+    for prefix, layout in [("site/", "wide"), ("later/", "99"), ("damaged/", "3")]:
+        vision.store.put(f"{prefix}layout", layout)
+        vision.store.put(f"{prefix}types", "1")
+    vision.store.put(f"damaged/o/{1:016x}", "nonsense")
+    vision.define_type("Data")
+    for name in ("dotted", "linked"):
+        (root / name).mkdir()
+        (root / name / "file").write_text(name)
+        vision.put_artifact("Data", uri=f"{root}/./{name}/file")
+    assert [problem.split()[0] for problem in back_up(status=1)["problems"]] == ["damaged/", "later/"]
+    assert "vision/ checked" in synod("restore backup --rehearse", 1).stdout
+    shutil.rmtree(root)
+    root.mkdir()
+    (outside := tmp_path / "outside").mkdir()
+    (root / "linked").symlink_to(outside)
+    assert "linked/file is not restored" in synod("restore backup --files", 1).stdout
+    assert (content_of(vision.resolve("net@1")), (root / "dotted/file").read_text()) == (b"weights0", "dotted")
+    assert not any(outside.iterdir())
+
+
 @pytest.mark.parametrize(
     ("command", "status", "message"),
     [

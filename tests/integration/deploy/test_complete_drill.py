@@ -17,6 +17,7 @@ import synod
 from deploy.drivers.base import free_ports
 from replica.client import MaybeCommitted
 from replica.client.errors import PermissionDenied, Unauthenticated, WrongCluster
+from replica.teams import team_prefix
 from tests.support.containers import PROJECT
 from tests.support.docs import shell_blocks
 from tests.support.peers import BUSY_MACHINE_TIMEOUTS
@@ -34,7 +35,7 @@ USERS = {"vision": "ada", "nlp": "bob"}
 
 TRAINING = """
 def train(name, pauses):
-    with synod.start_run(name, prefix=os.environ["TEAM"] + "/", exit_timeout_s=300) as run:
+    with synod.start_run(name, exit_timeout_s=300) as run:
         for step in range(pauses + 1):
             if step:
                 input()
@@ -46,7 +47,7 @@ def train(name, pauses):
         run.log_model(name, "net", aliases=name)
 
 train("finished", 0)
-train("spanning", 3) if os.environ["TEAM"] == "vision" else (input(), train("late", 1))
+train("spanning", 3) if os.environ["SYNOD_PREFIX"] == "vision" else (input(), train("late", 1))
 """
 
 STUDY = """
@@ -110,7 +111,7 @@ class Site:
     def train(self, team, token):
         (path := self.directory / team / "training.py").parent.mkdir()
         path.write_text(PRELUDE + TRAINING)
-        environment = self.environment(TEAM=team, SYNOD_TOKEN=token, SYNOD_HOME=str(path.parent))
+        environment = self.environment(SYNOD_PREFIX=team, SYNOD_TOKEN=token, SYNOD_HOME=str(path.parent))
         return self._cleanup.enter_context(closing(Training(path, environment)))
 
     def visit(self, team, token, action):
@@ -127,17 +128,17 @@ class Site:
         return wait_until(lambda: asyncio.run(visit()), f"the console of {team}")[0]
 
 
-def add_users(store):
-    """Create the teams' users, enable authentication, and return the tokens by team, and the operator's."""
+def add_teams(site):
+    """Create the teams and their users, enable authentication, and return the tokens by team, and the operator's."""
+    store = site.connect()
+    site.run(f"synod md root {ROOT} --timeout 60; synod team add {' '.join(USERS)} --timeout 60")
     store.auth.add_user("root", None)
     store.auth.add_role("root")
     store.auth.grant_role("root", "root")
     tokens = {"operator": store.auth.create_token("operator", "admin")}
     for team, user in USERS.items():
         store.auth.add_user(user, f"password of {user}")
-        store.auth.add_role(team)
-        store.auth.grant_permission(team, "readwrite", prefix=f"{team}/")
-        store.auth.grant_role(user, team)
+        store.auth.grant_role(user, f"{team}-write")
         tokens[team] = store.auth.create_token(team, user=user)
     with suppress(MaybeCommitted):  # an anonymous retry, after a stall, is denied
         store.auth.enable()
@@ -148,10 +149,10 @@ def observe(site, tokens):
     """Return what must survive: each team's finished run with its history, points and model, and a trace."""
     seen = {}
     for team, user in USERS.items():
-        md = synod.Metadata(site.connect(user=user, password=f"password of {user}"), prefix=f"{team}/")
+        md = synod.Metadata(site.connect(user=user, password=f"password of {user}"), prefix=team_prefix(team))
         run, model = md.by_name("synod.run", "finished"), md.resolve("net@finished")
         trace = site.visit(team, tokens[team], lambda http: TraceClient(http).get(trace_id(1)))
-        assert (content_of(model), len(trace["spans"]), len(md.history(run)) > 1) == (b"finished", 1, True)
+        assert (content_of(model), len(trace["spans"]), len(md.history(run).states) > 1) == (b"finished", 1, True)
         seen[team] = run, model, md.history(run), list(md.metric(run, "loss")), content_of(model), trace
     return seen
 
@@ -172,22 +173,23 @@ def test_replicas_and_bucket_are_destroyed_and_everything_goes_on(tmp_path, monk
 
 def drill(site, s3):
     site.start_replicas()
-    tokens = add_users(site.connect())
+    tokens = add_teams(site)
     operator, study = {"SYNOD_TOKEN": tokens["operator"]}, f"python - <<'END'\n{STUDY}\nEND"
     for team, port in site.consoles.items():
-        site.run(f"synod md root {ROOT} --prefix {team}/ --timeout 60", **operator)
-        site.start(f"synod console --prefix {team}/ --artifacts {ROOT} --shared-artifacts --port {port}")
+        site.start(f"synod console --prefix {team_prefix(team)} --artifacts {ROOT} --shared-artifacts --port {port}")
     vision, nlp = (site.train(team, tokens[team]) for team in USERS)
     assert [vision.read_line(), vision.read_line(), nlp.read_line()] == ["0"] * 3
     assert "trials: 2" in site.run(study, **operator)
     for team in USERS:
         site.visit(team, tokens[team], lambda http: TraceClient(http).export(span(trace_id(1)))).raise_for_status()
     old = site.connect(token=tokens["operator"])
-    wait_until(lambda: "net@finished" in synod.Metadata(old, prefix="nlp/").aliases(), "the first run ends")
+    wait_until(lambda: "net@finished" in synod.Metadata(old, prefix=team_prefix("nlp")).aliases(), "the first run ends")
     before, rights = observe(site, tokens), old.auth.describe(secrets=True)
 
     output = site.run(shell_blocks(PAGE, "Back up everything")[0], **operator)
-    assert all(text in output for text in ("nlp/ checked", "vision/ checked", "3 users", "can be restored")), output
+    assert all(text in output for text in ("nlp/md/ checked", "vision/md/ checked", "3 users", "can be restored")), (
+        output
+    )
     vision.resume()
     nlp.resume()
     assert (vision.read_line(), nlp.read_line()) == ("1", "0")
@@ -214,17 +216,17 @@ def drill(site, s3):
         (PermissionDenied, site.connect(token=tokens["nlp"])),
     ]:
         with pytest.raises(error):
-            store.get("vision/layout")
+            store.get("teams/vision/md/layout")
     for training, pauses, team, name, lost in [(vision, 2, "vision", "spanning", 1), (nlp, 1, "nlp", "late", 0)]:
         for _ in range(pauses):
             training.resume()
             last = int(training.read_line())
         training.succeeds()
-        md = synod.Metadata(new, prefix=f"{team}/")
+        md = synod.Metadata(new, prefix=team_prefix(team))
         run = md.by_name("synod.run", name)
         assert (run.state, [point.step for point in md.metric(run, "loss")]) == ("COMPLETE", list(range(last + 1)))
         assert content_of(md.resolve(f"net@{name}")) == name.encode()
         assert set(md.files(run)) == {f"{step}.ckpt" for step in range(last + 1) if step != lost}
         assert any(f"{lost}.ckpt" in line and "lost in the restore" in line for line in training.stderr.splitlines())
-        site.run(f"synod md check --files --prefix {team}/ --timeout 60", **operator)
+        site.run(f"synod md check --files --prefix {team_prefix(team)} --timeout 60", **operator)
     assert "the store was restored without run" in nlp.stderr

@@ -89,18 +89,22 @@ def test_a_copied_store_backs_up_the_files_that_it_inherited(tmp_path):
 def test_without_a_prefix_the_other_stores_are_named(tmp_path, command):
     url = f"file:{tmp_path}/store"
 
-    def run(name, *options):
-        return CliRunner().invoke(main, ["md", command, str(tmp_path / name), "--endpoints", url, *options])
+    def run(name, *options, **variables):
+        return CliRunner().invoke(
+            main, ["md", command, str(tmp_path / name), "--endpoints", url, *options], env=variables
+        )
 
     with connect(url) as store:
         for prefix in ("vision/", "md/nested/"):
             Metadata(store, prefix=prefix).define_type("Data")
-        store.put("site/layout", "3")
+        store.put("site/layout", "wide")
+        store.put("site/types", "posts")
         assert store.call(find_prefixes) == ["md/nested/", "vision/"]
     refused = run("a")
     assert (refused.exit_code, "'md/nested/', 'vision/'" in refused.stderr) == (2, True)
     assert not (tmp_path / "a").exists()
     assert (run("b", "--prefix", "md/").exit_code, run("c", "--prefix", "vision/").stderr) == (0, "")
+    assert run("e", SYNOD_PREFIX="vision/").stderr == ""
     with connect(url) as store:
         train(Metadata(store), "a")
     warned = run("d")
