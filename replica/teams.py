@@ -20,7 +20,8 @@ ROOT_PREFIX: Final = "teams/"
 PREFIX_VARIABLE: Final = "SYNOD_PREFIX"
 """A team's name or a key prefix, which selects the metadata store wherever none is given."""
 
-NAME_CHARACTERS_MAX: Final = 40
+NAME_CHARACTERS_MAX: Final = 30
+"""With it, `team_prefix` has the 40 bytes that the prefix of a metadata store may have."""
 
 _NAME: Final = re.compile(rf"[a-z0-9][a-z0-9-]{{0,{NAME_CHARACTERS_MAX - 1}}}")
 
