@@ -26,6 +26,9 @@ ValueType: TypeAlias = Literal["int", "float", "str", "bool", "json"]
 AssetKind: TypeAlias = Literal["dataset", "annotation", "split", "package", "model"]
 ASSET_KINDS: Final[tuple[AssetKind, ...]] = ("dataset", "annotation", "split", "package", "model")
 
+AUTHOR_PROPERTY: Final = "synod.author"
+"""On a model version: the authenticated user that created it, as in `AuditRecord.user`."""
+
 RESERVED: Final = "synod."
 """The prefix of the names of built-in types."""
 
@@ -325,6 +328,7 @@ class AuditRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
 
     action: str
     actor: str
+    """What the writer calls itself: its ``actor``. For a change through the console, that is the ``user``."""
     objects: tuple[int, ...] = ()
     time_ms: int = 0
     attempt: int = 0
@@ -332,6 +336,8 @@ class AuditRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     """The commit revision, which orders the log; not stored."""
     promoted: tuple[str, ...] = ()
     """The aliases that it moved or removed, and as ``MODEL/STAGE`` the stages that a version entered or left."""
+    user: str = ""
+    """The user that the writer had authenticated as, or ``token:NAME`` for a token without one; else empty."""
 
 
 class StageChange(msgspec.Struct, frozen=True):
@@ -393,6 +399,13 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
 def is_deleted(found: Object) -> bool:
     """Return True if a run, an experiment or a logged model is soft-deleted."""
     return DELETED_PROPERTY in found.custom
+
+
+def author_of(version: Artifact) -> str:
+    """Return who created a model version, if the cluster or MLflow's server has authenticated them."""
+    details = version.custom.get(DETAILS_PROPERTY)
+    author = version.custom.get(AUTHOR_PROPERTY) or (details.get("user_id") if isinstance(details, dict) else "")
+    return author if isinstance(author, str) else ""
 
 
 def asset_name_of(version: Artifact) -> str:

@@ -259,7 +259,8 @@ def audit(*, ref: str | None, since: int, as_json: bool, **connection: Any) -> N
             else:
                 objects = " ".join(map(str, each.objects))
                 fields = (str(each.revision), time_text(each.time_ms), each.actor, each.action, objects, *each.promoted)
-                click.echo("\t".join(map(printable, fields)))
+                user = [f"user={each.user}"] if each.user else []
+                click.echo("\t".join(map(printable, (*fields, *user))))
 
 
 # -------------------------------------------------------------------------------------------------------------- helpers

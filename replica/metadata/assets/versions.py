@@ -26,6 +26,7 @@ from replica.metadata.errors import InvalidValue, NotFound, WrongState, referenc
 from replica.metadata.model import (
     ARCHIVED,
     ASSET_KINDS,
+    AUTHOR_PROPERTY,
     DRAFT,
     FIRST_VERSION,
     LIVE,
@@ -282,7 +283,12 @@ class AssetStore:
         version = next_version(asset, bump)
         number = version.text(asset.kind)
         name = f"{asset.name}@{number}"
-        after = await self.rewrite(txn, before, name=name, state=PUBLISHED, version=number)
+        custom = before.custom
+        if asset.kind == "model" and self._db.user:
+            custom = {**custom, AUTHOR_PROPERTY: self._db.user}
+        after = await self.rewrite(
+            txn, before, name=name, state=PUBLISHED, version=number, custom=custom, properties=custom
+        )
         txn.delete(self._keys.draft(asset.id, before.id))
         txn.put(self._keys.version(asset.id, version), b"%d" % before.id)
         newer = msgspec.structs.replace(asset, last=number, last_id=before.id, count=asset.count + 1, revision=0)

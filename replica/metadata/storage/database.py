@@ -29,7 +29,7 @@ from replica.client.errors import (
     Unsupported,
 )
 from replica.client.ranges import FEW_KEYS, PAGE_KEYS
-from replica.kv.operations import DeleteRange, Got, Ranged, Transacted, Transaction, prefix_end
+from replica.kv.operations import DeleteRange, Got, Identity, Ranged, Transacted, Transaction, WhoAmI, prefix_end
 from replica.metadata.arguments import as_int, as_text, storable_text
 from replica.metadata.batching import map_concurrently
 from replica.metadata.errors import InvalidValue, NeedsTotalOrder, UnknownProperty, WrongLayout, logger
@@ -101,6 +101,9 @@ class Database:
         self.keys = Keys(prefix)
         self.artifact_root = RootLocator(store, prefix)
         self.actor = as_text("an actor", actor) if actor is not None else _default_actor()
+        options = store.options
+        self.user: str | None = None if options.token or options.user or options.tls_certificate else ""
+        """The authenticated user, for the audit log; None until the first audited write has asked a replica."""
         self.layout = 0
         """The layout version as last read; 0 until the store is open. Another client may have upgraded it since."""
         self.layout_revision = 0
@@ -348,6 +351,14 @@ class Database:
         """
         return self._with_revision(*await self.commit(action, build, reading=reading, prefetch=prefetch))
 
+    async def _read_user(self) -> str:
+        """Ask the nearest replica, which takes no consensus round. Those of release 0.3 cannot tell."""
+        with suppress(Unsupported):
+            identity = await self.store.read(WhoAmI(), consistency="stale")
+            assert isinstance(identity, Identity)
+            return user_name(identity)
+        return ""
+
     async def commit(
         self,
         action: str | None,
@@ -358,6 +369,8 @@ class Database:
     ) -> tuple[R, int]:
         """Like `transact`, and also return the revision of the commit, or at which there was nothing to write."""
         await self.open_nearby()
+        if self.user is None and action is not None:
+            self.user = await self._read_user()
         call = _Call(self, action, build, prefetch)
         txn = TransactionBuilder(self, reading=reading or bool(prefetch), stale=True)
         pause_s = PAUSE_FIRST_S
@@ -488,7 +501,14 @@ class _Call(Generic[R]):
     def _record(self, txn: TransactionBuilder, attempt: int) -> bytes:
         changed: dict[str, Any] = {"objects": tuple(txn.touched), "promoted": tuple(txn.promoted)}
         return encode(
-            AuditRecord(action=txn.action, actor=self._db.actor, time_ms=now_ms(), attempt=attempt, **changed)
+            AuditRecord(
+                action=txn.action,
+                actor=self._db.actor,
+                user=self._db.user or "",
+                time_ms=now_ms(),
+                attempt=attempt,
+                **changed,
+            )
         )
 
     async def _earlier_outcome(self) -> tuple[R, int] | None:
@@ -518,6 +538,11 @@ def _read_set_at(revision: int) -> ReadSet | None:
     """Return the read set that a read at this revision belongs to, if any."""
     txn = _building.get()
     return txn.read_set if txn is not None and revision and revision == txn.revision else None
+
+
+def user_name(identity: Identity) -> str:
+    """Return a client's name in the audit log: its user, or ``token:NAME`` for a token without one."""
+    return storable_text(identity.user or (identity.name and f"token:{identity.name}"))
 
 
 def _default_actor() -> str:

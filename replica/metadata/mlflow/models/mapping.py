@@ -24,7 +24,14 @@ from replica.metadata.mlflow.errors import invalid
 from replica.metadata.mlflow.mapping import SPELLING
 from replica.metadata.mlflow.models.entities import LoggedModelInfo, ModelStatus, ModelVersion
 from replica.metadata.mlflow.validation import validate_length, validate_pairs
-from replica.metadata.model import DESCRIPTION_TAG, DETAILS_PROPERTY, MODEL_STAGE_TAG, NAME_BYTES_MAX, Artifact
+from replica.metadata.model import (
+    DESCRIPTION_TAG,
+    DETAILS_PROPERTY,
+    MODEL_STAGE_TAG,
+    NAME_BYTES_MAX,
+    Artifact,
+    author_of,
+)
 from replica.metadata.objects.tags import PROMPT_CHARACTERS_MAX, TAG_BYTES_MAX, tag_bytes_max
 
 PROMPT_TAG: Final = "mlflow.prompt.is_prompt"
@@ -102,7 +109,7 @@ def to_version(
         source=details.source,
         status=details.status,
         status_message=details.status_message,
-        user_id=details.user_id,
+        user_id=author_of(version) or details.user_id,
         description=tags.get(DESCRIPTION_TAG),
         run_id=details.run_id,
         run_link=details.run_link,

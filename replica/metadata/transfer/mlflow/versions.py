@@ -167,7 +167,8 @@ class VersionImporter:
 
         async def build(txn: TransactionBuilder) -> Artifact:
             published = await assets.add_version(txn, await self._registry.models.read_for_update(txn, name))
-            created = await assets.rewrite(txn, published, **fields, properties=fields.get("custom", {}))
+            custom = fields.get("custom", {})  # the importer is not the author
+            created = await assets.rewrite(txn, published, **{**fields, "custom": custom, "properties": custom})
             if created.state == PURGED:
                 txn.put(self._keys.tombstone(created.id))
             if origin is not None:
