@@ -167,3 +167,56 @@ groups:
         annotations:
           summary: No backup has completed for hours, or ever.
           description: See the log of synod-backup.service or of the CronJob synod-backup.
+  # These need no particular job, except that a console must once have been scraped to be missed.
+  - name: synod-console
+    rules:
+      - alert: SynodConsoleUnavailable
+        expr: >-
+          max by (job) (synod_console_ready) == 0
+          or (max by (job) (max_over_time(synod_console_ready[1h])) unless on (job) synod_console_ready)
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: No console is ready.
+          description: Browsers and MLflow's clients fail. Read `/ready` and the log of a console.
+      - alert: SynodConsoleNotReady
+        expr: >-
+          synod_console_ready == 0
+          or (up == 0 and on (job, instance) max_over_time(synod_console_ready[1h]))
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The console {{ $labels.instance }} is down or not ready.
+          description: Read its `/ready` and its log.
+      - alert: SynodConsoleArtifactsUnreachable
+        expr: synod_console_check_passing{check="artifacts"} == 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: The console {{ $labels.instance }} cannot reach the artifact root.
+          description: Uploads and downloads fail. Its log has the storage's error.
+      - alert: SynodConsoleErrors
+        expr: >-
+          sum by (job) (rate(synod_console_requests_total{status=~"5..", status!="501", route!="/ready"}[5m]))
+          > 0.05 * sum by (job) (rate(synod_console_requests_total{route!~"/health|/ready|/live.json"}[5m]))
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: More than 5 % of the consoles' requests fail.
+          description: Group `synod_console_requests_total` by route and status, and read the consoles' logs.
+      - alert: SynodConsoleSlow
+        expr: >-
+          histogram_quantile(0.95, sum by (job, le) (rate(synod_console_request_seconds_bucket{method!="PUT",
+          route!~"/health|/ready|/live.json"}[5m]))) > 2.5
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: More than 5 % of the consoles' responses take over 2.5 s to begin.
+          description: Group `synod_console_request_seconds` by route. Add consoles if their CPUs are busy.
+      - alert: SynodConsoleCertificateExpiring
+        expr: synod_console_certificate_expiry_timestamp_seconds - time() < 7 * 86400
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires within a week, or is unusable.
+          description: Replace its files. The console needs no restart.

@@ -10,9 +10,11 @@ import webbrowser
 from typing import Final
 
 import click
+from click.core import ParameterSource
 
 from replica.cli.arguments import NumberRange
 from replica.cli.connection import DEFAULT_ENDPOINTS
+from replica.cli.environment import select_prefix
 from replica.cli.exit_status import USAGE, fail
 from replica.cli.local_store import with_local_default
 from replica.extras import require
@@ -30,7 +32,9 @@ PORT: Final = 8400
     metavar="HOST:PORT,...",
     help="Client addresses of the replicas; one is enough to find the others.",
 )
-@click.option("--prefix", default="md/", show_default=True, metavar="TEXT", help="Key prefix of the metadata.")
+@click.option("--prefix", default="md/", callback=select_prefix, metavar="TEXT",
+              help="Key prefix of the metadata.  [default: md/, or the team or prefix in SYNOD_PREFIX]")  # fmt: skip
+@click.option("--teams", is_flag=True, help="Serve every team, each under /t/NAME, instead of one prefix.")
 @click.option("--artifacts", envvar="SYNOD_ARTIFACTS", default="", show_envvar=True, metavar="DIRECTORY|URL",
               help="Where the files of runs and models are; by default $SYNOD_HOME/artifacts.")  # fmt: skip
 @click.option("--shared-artifacts", is_flag=True,
@@ -52,6 +56,12 @@ PORT: Final = 8400
 @click.option("--certificate", default="", metavar="FILE", help="Serve HTTPS with this certificate chain (PEM).")
 @click.option("--key", default="", metavar="FILE", help="The key of that certificate (PEM).")
 @click.option("--plain", is_flag=True, help="Allow plain HTTP on a public address, behind an HTTPS proxy.")
+@click.option("--metrics-listen", default="", metavar="HOST:PORT", help="Serve Prometheus metrics there, over HTTP.")
+@click.option("--access-log", is_flag=True, help="Log each request to standard error, as a line of JSON.")
+@click.option("--drain-delay", "drain_delay_s", type=NumberRange(min=0), default=0.0, show_default=True,
+              metavar="SECONDS", help="After SIGTERM, fail /ready but keep serving for this long.")  # fmt: skip
+@click.option("--drain-timeout", "drain_timeout_s", type=NumberRange(min=0), default=1.0, show_default=True,
+              metavar="SECONDS", help="Then wait this long for the requests in progress.")  # fmt: skip
 @click.option("--open", "open_browser", is_flag=True, help="Open the page in a browser.")
 @click.option("--timeout", "timeout_s", type=NumberRange(min=0, min_open=True), default=5.0, show_default=True,
               metavar="SECONDS", help="How long a page waits for the store.")  # fmt: skip
@@ -67,6 +77,7 @@ def console(
     *,
     endpoints: str,
     prefix: str,
+    teams: bool,
     artifacts: str,
     shared_artifacts: bool,
     data: tuple[str, ...],
@@ -78,6 +89,10 @@ def console(
     certificate: str,
     key: str,
     plain: bool,
+    metrics_listen: str,
+    access_log: bool,
+    drain_delay_s: float,
+    drain_timeout_s: float,
     open_browser: bool,
     timeout_s: float,
     tls_authority: str,
@@ -92,6 +107,8 @@ def console(
     If the cluster requires authentication, each visitor signs in. Without endpoints, and with no cluster at the
     default ones, it shows the local store that synod.start_run uses.
     """
+    if teams and click.get_current_context().get_parameter_source("prefix") is ParameterSource.COMMANDLINE:
+        raise click.UsageError("--teams serves the prefixes of all teams: leave out --prefix")
     require("console")
     from replica.console import Settings
     from replica.console.server import StartupError, serve
@@ -105,6 +122,7 @@ def console(
         endpoints=endpoints,
         data=data,
         prefix=prefix,
+        teams=teams,
         artifacts=artifacts,
         shared_artifacts=shared_artifacts,
         mlflow_ui=mlflow_ui,
@@ -116,6 +134,10 @@ def console(
         tls_certificate=tls_certificate,
         tls_key=tls_key,
         base_path=base_path,
+        access_log=access_log,
+        metrics_listen=metrics_listen,
+        drain_delay_s=drain_delay_s,
+        drain_timeout_s=drain_timeout_s,
     )
 
     def ready(address: str) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from typing import Any, Final
 
@@ -25,16 +25,19 @@ from replica.client.errors import (
     Unauthenticated,
     Unavailable,
 )
-from replica.console import actions, authentication, deletion, live_updates, run_actions
+from replica.console import actions, authentication, deletion, live_updates, readiness, run_actions
 from replica.console.artifacts.data_roots import DataRoots
 from replica.console.artifacts.root import ArtifactRoot
 from replica.console.artifacts.tree import RunTrees
+from replica.console.callers import CallerPool, Connect
 from replica.console.curves import CurveCache
 from replica.console.forms import local_path, referring_path
+from replica.console.metrics import ConsoleMetrics
 from replica.console.middleware import SAFE_METHODS, BasePathMiddleware, SecurityMiddleware
 from replica.console.mlflow import links
 from replica.console.mlflow.api import MlflowApi
 from replica.console.mlflow.web_ui import UI_PATH, WebUi, find_build
+from replica.console.observation import ObservationMiddleware
 from replica.console.pages import (
     audit,
     cluster,
@@ -47,13 +50,15 @@ from replica.console.pages import (
     models,
     objects,
     tables,
+    teams,
     versions,
 )
 from replica.console.plotly_bundle import plotly_script
 from replica.console.rendering import HERE, PLURALS, redirect, render_page, requested_path
-from replica.console.rights import Caller, ClusterReplaced
+from replica.console.rights import ClusterReplaced
 from replica.console.settings import Settings
-from replica.console.visitors import Connect, Visitors
+from replica.console.teams import NO_TEAM, TEAMS_PATH, TeamMiddleware, lacks_team, team_of
+from replica.console.visitors import Visitors
 from replica.datasets.content import ContentError
 from replica.metadata import NotFound, WrongLayout
 from replica.metadata.storage.addresses import artifact_location
@@ -90,7 +95,7 @@ ROUTES: Final[tuple[tuple[str, Handler], ...]] = (
 """The read-only pages."""
 
 _UNCONFIRMED: Final = (authentication.sign_in, authentication.sign_out, cluster.replicas)
-"""These use no metadata, and must work with a revoked credential or without a quorum."""
+"""These use no metadata, and must work with a revoked credential, without a quorum, and without a team."""
 
 
 def create_app(settings: Settings, *, connect: Connect = connect_async) -> Starlette:
@@ -99,16 +104,18 @@ def create_app(settings: Settings, *, connect: Connect = connect_async) -> Starl
 
     Raises `InvalidArgument` if the settings are invalid.
     """
-    base = settings.base
+    is_shared = settings.shared_artifacts or settings.teams
     try:
-        artifacts = ArtifactRoot(settings.artifacts or artifact_location(), shared=settings.shared_artifacts)
+        artifacts = ArtifactRoot(settings.artifacts or artifact_location(), shared=is_shared)
         data_roots = DataRoots(artifacts, settings.data)
     except ContentError as error:
         raise InvalidArgument(str(error)) from None
     ui = None if settings.mlflow_ui is None else WebUi(find_build(settings.mlflow_ui))
-    visitors = Visitors(settings, connect)
+    callers = CallerPool(settings, connect)
+    visitors = Visitors(settings, callers)
+    checks = readiness.Readiness(settings, artifacts, callers.anonymous)
     trees = RunTrees(artifacts)
-    mlflow = MlflowApi(visitors.admit, trees, visitor_of=visitors.of if ui else None)
+    mlflow = MlflowApi(callers, trees, visitors=visitors if ui else None)
 
     @asynccontextmanager
     async def lifespan(app: Starlette) -> AsyncIterator[None]:
@@ -121,12 +128,14 @@ def create_app(settings: Settings, *, connect: Connect = connect_async) -> Starl
         app.state.subscriptions = live_updates.Subscriptions()
         yield
         app.state.subscriptions.close()
+        await checks.close()
         await mlflow.close()
-        await visitors.close()
+        await callers.close()
 
     routes = [
         *mlflow.routes,
         Route("/", _home),
+        Route("/ready", readiness.probe),
         *(Route(path, _with_visitor(handler)) for path, handler in ROUTES),
         Route("/sign-in", _with_visitor(authentication.sign_in), methods=["GET", "POST"]),
         Route("/sign-out", _with_visitor(authentication.sign_out), methods=["POST"]),
@@ -139,26 +148,45 @@ def create_app(settings: Settings, *, connect: Connect = connect_async) -> Starl
     if ui is not None:
         routes += [Route(UI_PATH, _with_visitor(ui.page)), *ui.public_routes]
     handlers: dict[Any, Any] = {SynodError: _store_error_page, HTTPException: _http_error_page}
-    middleware = [Middleware(BasePathMiddleware, base_path=base), Middleware(SecurityMiddleware, hosts=settings.hosts)]
+    middleware = [
+        Middleware(BasePathMiddleware, base_path=settings.base),
+        *([Middleware(TeamMiddleware)] if settings.teams else []),
+        Middleware(ObservationMiddleware, routes=_templates(routes, mlflow), access_log=settings.access_log),
+        Middleware(SecurityMiddleware, hosts=settings.hosts),
+    ]
     app = Starlette(routes=routes, middleware=middleware, exception_handlers=handlers, lifespan=lifespan)
+    app.state.readiness, app.state.metrics = checks, ConsoleMetrics(checks, callers)
     app.router.redirect_slashes = False  # its redirects name the upstream host and omit the base path
-    _check_base_path(base, app)
+    _check_base_path(settings, app)
     return app
 
 
-def _check_base_path(base: str, app: Starlette) -> None:
+def _templates(routes: Sequence[Any], mlflow: MlflowApi) -> dict[object, str]:
+    """Return the path of each endpoint. MLflow's API is one endpoint, and names its routes itself."""
+    paths = {route.app if isinstance(route, Mount) else route.endpoint: route.path for route in routes}
+    return {endpoint: path for endpoint, path in paths.items() if getattr(endpoint, "__self__", None) is not mlflow}
+
+
+def _check_base_path(settings: Settings, app: Starlette) -> None:
     """Reject a base path that begins like a route: no request would show whether a proxy has removed it."""
-    first = base.split("/")[:2]
-    if base and any(getattr(route, "path", "").split("/")[:2] == first for route in app.routes):
+    first = settings.base.split("/")[:2]
+    paths = [*(getattr(route, "path", "") for route in app.routes), *([TEAMS_PATH] if settings.teams else [])]
+    if settings.base and any(path.split("/")[:2] == first for path in paths):
         raise InvalidArgument(f"the base path cannot begin with /{first[1]}, which the console uses itself")
 
 
 async def _home(request: Request) -> Response:
+    if lacks_team(request):
+        return await _with_visitor(teams.choose)(request)
     return redirect(request, "/runs", status=307)
 
 
 def _with_visitor(handler: Handler) -> Handler:
     async def handle(request: Request) -> Response:
+        if lacks_team(request) and handler not in {*_UNCONFIRMED, teams.choose}:
+            if handler is tables.runs:  # the first page of other consoles
+                return redirect(request, "/", status=307)
+            raise HTTPException(404, NO_TEAM)
         try:
             return await handle_once(request)
         except ClusterReplaced:
@@ -167,10 +195,13 @@ def _with_visitor(handler: Handler) -> Handler:
         return await handle_once(request)
 
     async def handle_once(request: Request) -> Response:
-        request.state.visitor = request.app.state.visitors.of(request)
+        visitors: Visitors = request.app.state.visitors
+        visitor = request.state.visitor = visitors.of(request)
         if handler in _UNCONFIRMED:
+            if handler is not authentication.sign_in:
+                await visitors.connect(visitor, request, "")
             return await handler(request)
-        caller: Caller = request.state.visitor.caller
+        caller = await visitors.connect(visitor, request, team_of(request))
         return await caller.serve(lambda: handler(request))
 
     return handle

@@ -18,7 +18,10 @@ def form(request: Request, *, status: int = 200, problem: str = "") -> Response:
     next_path = requested_path(request) if request.method in SAFE_METHODS else referring_path(request)
     if request.url.path == "/sign-in":
         next_path = local_path(request.query_params.get("next", ""))
-    return render_page(request, "sign_in.html", status=status, problem=problem, next=next_path)
+    response = render_page(request, "sign_in.html", status=status, problem=problem, next=next_path)
+    if status == 401:
+        response.headers["www-authenticate"] = "Bearer"
+    return response
 
 
 async def sign_in(request: Request) -> Response:
@@ -26,23 +29,23 @@ async def sign_in(request: Request) -> Response:
     if request.method in SAFE_METHODS:
         return form(request)
     visitors: Visitors = request.app.state.visitors
-    given = await read_form(request)
+    given = await read_form(request, names_objects=False)
     next_path = local_path(given.get("next", ""))
     user = given.get("user", "").strip()
     token = password_token(user, given.get("password", "")) if user else given.get("token", "").strip()
     try:
-        session_id = await visitors.sign_in(token, request)
+        session = await visitors.sign_in(token, request)
     except (Unauthenticated, PermissionDenied, InvalidArgument) as error:
         status = 403 if isinstance(error, PermissionDenied) else 401
         return render_page(request, "sign_in.html", status=status, problem=error.reason, next=next_path)
     response = redirect(request, next_path)
-    visitors.set_cookie(request, response, session_id)
+    visitors.set_cookie(request, response, session)
     return response
 
 
 async def sign_out(request: Request) -> Response:
     """Forget the visitor's credential."""
-    await read_form(request)
+    await read_form(request, names_objects=False)
     visitors: Visitors = request.app.state.visitors
-    await visitors.sign_out(request.state.visitor.session_id)
+    await visitors.sign_out(request.state.visitor)
     return redirect(request, "/runs")

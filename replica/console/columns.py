@@ -12,6 +12,7 @@ import msgspec
 
 from replica.metadata import FilterError
 from replica.metadata.model import (
+    AUTHOR_PROPERTY,
     DESCRIPTION_TAG,
     DETAILS_PROPERTY,
     RUN_TYPE,
@@ -51,6 +52,8 @@ SYSTEM_TAGS: Final = "mlflow."
 NOTE_TAGS: Final = (NOTE, "mlflow.note.content", DESCRIPTION_TAG)
 
 INTERNAL_FIELDS: Final = (
+    f"custom.{AUTHOR_PROPERTY}",
+    f"properties.{AUTHOR_PROPERTY}",
     f"custom.{MANIFEST}",
     f"properties.{MANIFEST}",
     "custom.mlflow.",

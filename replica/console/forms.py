@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hmac
 from typing import Final
 from urllib.parse import parse_qsl, urlsplit
 
@@ -11,14 +10,18 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 
 from replica.console.middleware import unverified_origin
+from replica.console.teams import base_of
 
 FORM_BYTES_MAX: Final = 64 << 10
 FIELDS_MAX: Final = 1100
 """Enough for a table's longest page, all selected."""
 
 
-async def read_form(request: Request) -> ImmutableMultiDict[str, str]:
-    """Return a form's fields. Raises `HTTPException` if it is too large or lacks the visitor's CSRF token."""
+async def read_form(request: Request, *, names_objects: bool = True) -> ImmutableMultiDict[str, str]:
+    """Return a form's fields. Raises `HTTPException` if it is too large or lacks the visitor's CSRF token.
+
+    A form that ``names_objects`` also expires when the cluster is restored.
+    """
     _check_origin(request)
     content = bytearray()
     async for part in request.stream():
@@ -29,7 +32,8 @@ async def read_form(request: Request) -> ImmutableMultiDict[str, str]:
         pairs = parse_qsl(content.decode("ascii"), keep_blank_values=True, errors="strict", max_num_fields=FIELDS_MAX)
     except ValueError:
         raise HTTPException(400, "Nothing was changed: the form cannot be read") from None
-    if not hmac.compare_digest(dict(pairs).get("form_key", "").encode(), request.state.visitor.form_key.encode()):
+    visitor, form_key = request.state.visitor, dict(pairs).get("form_key", "")
+    if not visitor.owns_form(form_key) or (names_objects and not await visitor.is_current_form(form_key)):
         raise HTTPException(403, "Nothing was changed: the form has expired or came from another site. Reload the page")
     # Browsers send every line break as CRLF.
     return ImmutableMultiDict([(name, text.replace("\r\n", "\n")) for name, text in pairs])
@@ -58,7 +62,7 @@ def referring_path(request: Request) -> str:
         parts = urlsplit(request.headers.get("referer", ""))
     except ValueError:
         return "/runs"
-    path = parts.path.removeprefix(request.app.state.settings.base)
+    path = parts.path.removeprefix(base_of(request))
     return local_path(path + (f"?{parts.query}" if parts.query else ""))
 
 

@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing
 from typing import Final
 
 from starlette.requests import Request
@@ -18,6 +19,7 @@ from starlette.responses import JSONResponse, Response
 from replica.client import AsyncWatch
 from replica.client.errors import SynodError
 from replica.console.pages.query_params import integer_param
+from replica.console.readiness import Readiness
 from replica.console.streaming import ClosingResponse
 from replica.kv.operations import prefix_end
 from replica.metadata import AsyncMetadata
@@ -112,10 +114,19 @@ async def changes(request: Request) -> Response:
     identity, after = integer_param(request, "object", 0), integer_param(request, "after", 0)
     await metadata.open()
     return ClosingResponse(
-        stream(metadata, watches_of(metadata, identity, after)),
+        _until_draining(stream(metadata, watches_of(metadata, identity, after)), request.app.state.readiness),
         media_type="text/event-stream",
         headers={"x-accel-buffering": "no"},  # or nginx would hold events back until its buffer is full
     )
+
+
+async def _until_draining(events: AsyncGenerator[str, None], readiness: Readiness) -> AsyncIterator[str]:
+    """End a stream when the console is stopping. Its client reconnects to another."""
+    async with aclosing(events):
+        async for event in events:
+            yield event
+            if readiness.draining:
+                return
 
 
 def watches_of(metadata: AsyncMetadata, identity: int, after: int) -> list[AsyncWatch]:
@@ -136,7 +147,7 @@ def watches_of(metadata: AsyncMetadata, identity: int, after: int) -> list[Async
     ]
 
 
-async def stream(metadata: AsyncMetadata, watches: list[AsyncWatch]) -> AsyncIterator[str]:
+async def stream(metadata: AsyncMetadata, watches: list[AsyncWatch]) -> AsyncGenerator[str, None]:
     """Yield server-sent events until a watch ends."""
     subscription = Subscription(watches)
     was_reachable = True

@@ -28,8 +28,8 @@ HEADERS: Final = {
 
 SAFE_METHODS: Final = frozenset({"GET", "HEAD"})
 
-PROBE_PATHS: Final = frozenset({"/health", "/version"})
-"""Their responses are constants, so any host name may ask: probes address a pod by its IP."""
+PROBE_PATHS: Final = frozenset({"/health", "/ready", "/version"})
+"""Their responses hold no data, so any host name may ask: probes address a pod by its IP."""
 
 FORM_PATHS: Final = ("/sign-in", "/sign-out", "/change/")
 """Routes that require a CSRF token. `read_form` decides whether they accept an origin that cannot be verified."""
@@ -45,10 +45,16 @@ class BasePathMiddleware:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         base = self._base_path
         if base and scope["type"] == "http" and (scope["path"] + "/").startswith(base + "/"):
-            scope = {**scope, "path": scope["path"].removeprefix(base) or "/"}
-            if scope.get("raw_path"):
-                scope["raw_path"] = scope["raw_path"].removeprefix(base.encode()) or b"/"
+            scope = without_prefix(scope, base)
         await self._app(scope, receive, send)
+
+
+def without_prefix(scope: Scope, prefix: str) -> Scope:
+    """Return a copy of a request's scope whose path lacks a prefix."""
+    scope = {**scope, "path": scope["path"].removeprefix(prefix) or "/"}
+    if scope.get("raw_path"):
+        scope["raw_path"] = scope["raw_path"].removeprefix(prefix.encode()) or b"/"
+    return scope
 
 
 class SecurityMiddleware:

@@ -6,6 +6,7 @@ import functools
 import math
 import re
 from collections.abc import Iterable, Mapping
+from contextvars import ContextVar
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
@@ -17,8 +18,10 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, RedirectResponse
 
 from replica.console.columns import Column, SpelledNumber, duration_ms
+from replica.console.settings import Settings
+from replica.console.teams import base_of, team_of
 from replica.console.visitors import Visitor, Visitors
-from replica.metadata.model import SERIAL_BITS, AnyObject, Kind, is_deleted
+from replica.metadata.model import SERIAL_BITS, AnyObject, Kind, author_of, is_deleted
 from replica.output import json_text, printable, printable_lines
 
 HERE: Final = Path(__file__).parent
@@ -120,9 +123,23 @@ def build_url(path: str, parameters: Mapping[str, Any] | Iterable[tuple[str, Any
     return f"{path}?{query}" if query else path
 
 
+class _Base:
+    """The base path of the page that is being rendered. It varies by team, and macros see only global variables."""
+
+    def __init__(self) -> None:
+        self.current: ContextVar[str] = ContextVar("base")
+
+    def __str__(self) -> str:
+        return self.current.get()
+
+
+_BASE: Final = _Base()
+
+
 @functools.cache
-def _environment(base: str) -> Environment:
-    """Return the templates of a console at ``base``. Their URL helpers add it; those of this module do not."""
+def _environment() -> Environment:
+    """Return the templates. Their URL helpers add the base path; those of this module do not."""
+    base = _BASE.current.get
     environment = Environment(
         loader=FileSystemLoader(HERE / "templates"),
         autoescape=True,
@@ -137,22 +154,23 @@ def _environment(base: str) -> Environment:
         "breakable": breakable,
         "format_time": format_time,
         "name_of": name_of,
-        "object_url": lambda of: base + object_url(of),
-        "versions_url": lambda name: base + versions_url(name),
-        "model_url": lambda name: base + versions_url(name, "/models"),
+        "object_url": lambda of: base() + object_url(of),
+        "versions_url": lambda name: base() + versions_url(name),
+        "model_url": lambda name: base() + versions_url(name, "/models"),
         "duration": lambda run: format_duration(duration_ms(run)),
+        "author_of": author_of,
         "is_deleted": is_deleted,
         "printable": printable,
         "printable_lines": printable_lines,
     }
-    names: dict[str, Any] = {"base": base, "build_url": lambda path, query=(): base + build_url(path, query)}
+    names: dict[str, Any] = {"base": _BASE, "build_url": lambda path, query=(): base() + build_url(path, query)}
     environment.globals |= names
     return environment
 
 
 def redirect(request: Request, path: str, *, status: int = 303) -> RedirectResponse:
     """Redirect to a path within the console. The URL names no host, so it holds behind any proxy."""
-    return RedirectResponse(request.app.state.settings.base + path, status_code=status)
+    return RedirectResponse(base_of(request) + path, status_code=status)
 
 
 def requested_path(request: Request) -> str:
@@ -165,19 +183,25 @@ def render_page(request: Request, template: str, *, status: int = 200, **values:
     """Render a template for the request's visitor, and set the session cookie."""
     visitors: Visitors = request.app.state.visitors
     visitor: Visitor = request.state.visitor
+    settings: Settings = request.app.state.settings
+    _BASE.current.set(base_of(request))
     text = (
-        _environment(request.app.state.settings.base)
+        _environment()
         .get_template(template)
         .render(
             path=request.url.path,
             here=requested_path(request),
             form_key=visitor.form_key,
-            has_mlflow_ui=request.app.state.settings.mlflow_ui is not None,
+            console_base=settings.base,
+            serves_teams=settings.teams,
+            team=team_of(request),
+            has_mlflow_ui=settings.mlflow_ui is not None,
             signed_in=visitor.signed_in,
+            user=visitor.caller.name if hasattr(visitor, "caller") else "",
             now_ms=int(datetime.now(UTC).timestamp() * 1000),
             **values,
         )
     )
     response = HTMLResponse(text, status_code=status)
-    visitors.set_cookie(request, response, visitor.session_id)
+    visitors.set_cookie(request, response, visitor.session)
     return response

@@ -20,6 +20,7 @@ from replica.kv.auth.records import FULL_RIGHTS, Level, Rights
 from replica.kv.auth.rights import token_rights
 from replica.kv.operations import Range, prefix_end
 from replica.metadata import AsyncMetadata
+from replica.metadata.storage.database import user_name
 
 T = TypeVar("T")
 
@@ -47,23 +48,32 @@ class Caller:
     Caches belong to a connection, or have the cluster's identity in their keys, so none outlives a restore.
     """
 
-    def __init__(self, connect: Callable[[], AsyncMetadata], *, anonymous: bool) -> None:
+    def __init__(self, connect: Callable[[], AsyncMetadata], token: str, *, has_store: bool = True) -> None:
+        """Without ``has_store`` the connection serves no metadata, and any valid credential will do."""
         self._connect = connect
         metadata = self.metadata = connect()
-        self.generation = 0
-        """Counts the reconnections."""
-        self.rights: Rights | None = FULL_RIGHTS if anonymous else None
+        self.token = token
+        self.name = ""
+        """The authenticated user, or ``token:NAME`` for a token without one; empty if there is neither."""
+        self.rights: Rights | None = None if token else FULL_RIGHTS
         """As last confirmed; None after a denial."""
+        self.addresses: set[str] = set()
+        """The hosts that have presented its password."""
         self._prefix = metadata.keys.prefix.decode()
-        self._anonymous = anonymous
+        self._has_store = has_store
+        self._anonymous = not token
 
-    async def admit(self) -> None:
-        """Check the credential. Closes the connection if that raises."""
+    async def admit(self, check: Callable[[], Awaitable[object]]) -> None:
+        """Check the credential, and then call ``check``. Closes the connection if either raises."""
         try:
-            await self.serve(self.metadata.revision)
+            await self.serve(check)
         except BaseException:
-            await self.metadata.store.close()
+            await self.close()
             raise
+
+    async def close(self) -> None:
+        """Close the connection."""
+        await self.metadata.store.close()
 
     async def serve(self, handle: Callable[[], Awaitable[T]]) -> T:
         """Run a request's handler. `Unauthenticated` or `PermissionDenied` replaces its result, or its error.
@@ -82,7 +92,6 @@ class Caller:
 
     async def _reconnect(self) -> None:
         previous, self.metadata = self.metadata.store, self._connect()
-        self.generation += 1
         self.rights = FULL_RIGHTS if self._anonymous else None
         _LOG.warning("another cluster has replaced %s at %s: connecting again", previous.cluster, previous.url)
         await previous.close()
@@ -106,16 +115,20 @@ class Caller:
         except (Unauthenticated, PermissionDenied):
             self.rights = None
             raise
-        if not rights.readable.covers(first, prefix_end(first)):
+        if self._has_store and not rights.readable.covers(first, prefix_end(first)):
             self.rights = None
             raise PermissionDenied(f"{rights.subject} may not read all keys of the metadata store, {self._prefix!r}")
         self.rights = rights
         return rights
 
     async def _read_rights(self, prefix: bytes) -> Rights:
-        store = self.metadata.store
+        metadata = self.metadata
+        store = metadata.store
         with suppress(Unsupported):
-            return (await store.auth.whoami()).rights
+            identity = await store.auth.whoami()
+            if name := user_name(identity):
+                self.name = metadata.actor = metadata.backend.db.user = name
+            return identity.rights
         # Replicas of release 0.3.0 cannot report rights, so probe the token's keys. They check its role at each write.
         with suppress(PermissionDenied):
             await store.read(Range(b"", b"", 1, keys_only=True), consistency="linearizable")

@@ -41,6 +41,16 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """Serve MLflow's web UI from the environment or package in this directory; if empty, from this environment."""
     data: tuple[str, ...] = ()
     """Directories or fsspec URLs, besides the artifact root, in which the data of versions may be read."""
+    teams: bool = False
+    """Serve every team's store under ``/t/NAME``, instead of the one at ``prefix``. They share the artifact root."""
+    access_log: bool = False
+    """Write a line of JSON to standard error for each request."""
+    metrics_listen: str = ""
+    """``host:port`` at which to serve Prometheus metrics."""
+    drain_delay_s: float = 0.0
+    """How long the console goes on accepting requests after SIGTERM."""
+    drain_timeout_s: float = 1.0
+    """How long it then waits for the requests in progress."""
 
     @property
     def base(self) -> str:

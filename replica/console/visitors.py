@@ -1,135 +1,122 @@
-"""Browser sessions of the console: one store connection for each signed-in visitor, and one for all anonymous ones."""
+"""The sender of a request for a page: its session, its cookie, and the store connection with its rights."""
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
 import hmac
-import secrets
 import zlib
-from collections import OrderedDict
-from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import Final
 
 from starlette.requests import Request
 from starlette.responses import Response
 
-from replica.client import AsyncStore
-from replica.console.password_attempts import PasswordAttempts
+from replica.client.errors import Unauthenticated
+from replica.console.callers import CallerKey, CallerPool
 from replica.console.rights import Caller
+from replica.console.sessions import Session, Sessions
 from replica.console.settings import Settings
+from replica.console.teams import team_of
 from replica.metadata import AsyncMetadata
-from replica.metadata.query.index_cache import IndexCache
-
-Connect: TypeAlias = Callable[..., AsyncStore]
-"""As `replica.client.connect_async`."""
 
 COOKIE: Final = "synod-console"
 
-NO_TOKEN: Final = "anonymous visitor"  # noqa: S105 - it is valid nowhere
-"""Sent for a visitor without credentials, who would otherwise be the user that the console's certificate names."""
-
-VISITORS_MAX: Final = 1000
-"""Signed-in sessions that are kept; beyond that, the least recently used must sign in again."""
-
 
 class Visitor:
-    """The sender of a request."""
+    """The sender of a request. It has a ``caller`` and its ``metadata`` after `Visitors.connect`."""
 
-    def __init__(self, session_id: str, caller: Caller, form_key: str, *, signed_in: bool) -> None:
-        self.session_id = session_id
-        self.caller = caller
-        self.metadata = caller.metadata
-        self.form_key = form_key
-        """The session's CSRF token."""
-        self.signed_in = signed_in
+    caller: Caller
+    metadata: AsyncMetadata
+
+    def __init__(self, session: Session, csrf_tokens: list[str]) -> None:
+        self.session = session
+        self.signed_in = session.token is not None
+        self._csrf_tokens = csrf_tokens
+
+    @property
+    def form_key(self) -> str:
+        """The session's CSRF token, followed by a digest of the cluster whose data the page shows."""
+        return self._csrf_tokens[0] + self._cluster_digest()
+
+    def owns_form(self, form_key: str) -> bool:
+        """Return True if a form was rendered for this session."""
+        return any(hmac.compare_digest(form_key[: len(own)].encode(), own.encode()) for own in self._csrf_tokens)
+
+    async def is_current_form(self, form_key: str) -> bool:
+        """Return False for a form from before a restore of the cluster: its ids may now name other objects."""
+        digest = form_key[len(self._csrf_tokens[0]) :]
+        if digest in {"", self._cluster_digest()}:
+            return True
+        await self.metadata.revision()  # the connection may be new, or be the one that has missed the restore
+        return digest == self._cluster_digest()
+
+    def _cluster_digest(self) -> str:
+        cluster = self.metadata.store.cluster if hasattr(self, "metadata") else ""
+        return cluster and hashlib.sha256(cluster.encode()).hexdigest()[:16]
 
 
 class Visitors:
-    """The session table."""
+    """Identifies visitors by their cookie, or else by a bearer token."""
 
-    def __init__(self, settings: Settings, connect: Connect) -> None:
+    def __init__(self, settings: Settings, callers: CallerPool) -> None:
         self._settings = settings
-        self._connect = connect
-        self._secret = secrets.token_bytes(32)
-        self._index_cache = IndexCache()
-        """Shared by all visitors, so that memory does not grow with their number."""
-        self._attempts = PasswordAttempts()
-        self._anonymous = self.open_store("")
-        self._sessions: OrderedDict[str, Caller] = OrderedDict()
+        self._callers = callers
+        self._sessions = Sessions()
 
     def of(self, request: Request) -> Visitor:
         """Identify the request's visitor, assigning a session id if there is none."""
-        session_id = request.cookies.get(self._cookie_name(request), "") or secrets.token_urlsafe(32)
-        caller = self._sessions.get(session_id)
-        if caller is not None:
-            self._sessions.move_to_end(session_id)
-        # A form from before a restore expires: its ids may now name other objects.
-        signed = f"{(caller or self._anonymous).generation} {session_id}".encode("utf-8", "surrogateescape")
-        form_key = hmac.new(self._secret, signed, hashlib.sha256).hexdigest()
-        return Visitor(session_id, caller or self._anonymous, form_key, signed_in=caller is not None)
+        session = self._sessions.find(request.cookies.get(self._cookie_name(request), ""))
+        return Visitor(session, self._sessions.csrf_tokens(session))
 
-    async def admit(self, token: str, request: Request) -> Caller:
-        """Return a connection with a credential that the store has accepted, which its user must close."""
-        async with self._attempts.limit(token, request.client.host if request.client else ""):
-            caller = self.open_store(token)
-            await caller.admit()
+    async def connect(self, visitor: Visitor, request: Request, team: str) -> Caller:
+        """Give a visitor its connection to a team's store. Raises `SynodError`."""
+        session = visitor.session
+        if session.token is not None:
+            caller = await self._callers.get(CallerKey((session.token,), team, session.id), request)
+        elif (token := _bearer_token(request)) or team:
+            caller = await self._callers.get(CallerKey((token,), team), request)
+        else:
+            caller = self._callers.anonymous
+        visitor.caller = request.state.caller = caller
+        visitor.metadata = caller.metadata
         return caller
 
-    async def sign_in(self, token: str, request: Request) -> str:
-        """Check a token and return a fresh session id, which prevents session fixation.
+    async def caller_of(self, request: Request) -> Caller:
+        """Return the connection of a request's visitor. Raises `SynodError`."""
+        return await self.connect(self.of(request), request, team_of(request))
 
-        Raises `Unauthenticated` or `PermissionDenied` if the store rejects the token.
-        """
-        caller = await self.admit(token, request)
-        session_id = secrets.token_urlsafe(32)
-        self._sessions[session_id] = caller
-        while len(self._sessions) > VISITORS_MAX:
-            await self._sessions.popitem(last=False)[1].metadata.store.close()
-        return session_id
+    async def sign_in(self, token: str, request: Request) -> Session:
+        """Check a credential and start a session. Raises `Unauthenticated` or `PermissionDenied`."""
+        caller = request.state.caller = await self._callers.admit(token, "", request)
+        session = self._sessions.begin(token)
+        await self._callers.add(CallerKey((token,), "", session.id), caller)
+        return session
 
-    async def sign_out(self, session_id: str) -> None:
-        """Forget the visitor's token."""
-        caller = self._sessions.pop(session_id, None)
-        if caller is not None:
-            await caller.metadata.store.close()
+    async def sign_out(self, visitor: Visitor) -> None:
+        """End the visitor's session."""
+        self._sessions.end(visitor.session)
+        await self._callers.discard_session(visitor.session.id)
 
-    def set_cookie(self, request: Request, response: Response, session_id: str) -> None:
-        """Store the session id in the browser, unless it is there: a slow page must not undo a later sign-in."""
+    def set_cookie(self, request: Request, response: Response, session: Session) -> None:
+        """Store the session in the browser, unless it is there: a slow page must not undo a later sign-in."""
         name = self._cookie_name(request)
-        if request.cookies.get(name) == session_id:
+        if request.cookies.get(name) == session.id:
             return
         secure = request.url.scheme == "https" or request.headers.get("origin", "").startswith("https://")
         # Lax, so that a link from another site arrives with the session. No GET changes anything.
         path = self._settings.base or "/"
-        response.set_cookie(name, session_id, httponly=True, samesite="lax", secure=secure, path=path)
+        response.set_cookie(name, session.id, httponly=True, samesite="lax", secure=secure, path=path)
 
     def _cookie_name(self, request: Request) -> str:
         """Name the cookie after the port and base path: browsers share cookies among all consoles of a host."""
         _, port = request.scope.get("server") or ("", 0)
         return f"{COOKIE}-{zlib.crc32(f'{port}{self._settings.base}'.encode()):08x}"
 
-    def open_store(self, token: str) -> Caller:
-        """Open a connection with a token or a `password_token`, which its user must close."""
-        return Caller(lambda: self._open_metadata(token), anonymous=not token)
 
-    def _open_metadata(self, token: str) -> AsyncMetadata:
-        settings = self._settings
-        store = self._connect(
-            settings.endpoints,
-            timeout_s=settings.timeout_s,
-            tls_authority=settings.tls_authority,
-            tls_certificate=settings.tls_certificate,
-            tls_key=settings.tls_key,
-            token=token or (NO_TOKEN if settings.tls_certificate else ""),
-            drain_s=0.0,
-        )
-        metadata = AsyncMetadata(store, prefix=settings.prefix)
-        metadata.columns = self._index_cache
-        return metadata
-
-    async def close(self) -> None:
-        """Close all store connections."""
-        stores = [caller.metadata.store for caller in (self._anonymous, *self._sessions.values())]
-        self._sessions.clear()
-        await asyncio.gather(*(store.close() for store in stores))
+def _bearer_token(request: Request) -> str:
+    """Return a request's bearer token. Basic credentials are ignored: a browser would send them unasked."""
+    scheme, _, token = request.headers.get("authorization", "").strip().partition(" ")
+    if scheme.lower() != "bearer":
+        return ""
+    if not (token.isascii() and token.isprintable()):
+        raise Unauthenticated("the token has characters that no token has")
+    return token.strip()

@@ -20,7 +20,7 @@ API = "/api/2.0/mlflow/"
 FILES = "/api/2.0/mlflow-artifacts/artifacts"
 FILE = FILES + "/{path:path}"
 NATIVE = "/api/synod/files/"
-STORE = f"stores/{prefix_tag('md/')}unassigned"
+STORE = "$store"
 EMPTY = f"sha256:{hashlib.sha256().hexdigest()}"
 
 
@@ -43,7 +43,7 @@ POINT = {"key": "m", "value": 1, "timestamp": 5, "step": 5}
 HISTORY = RUN | {"metric_key": "m"}
 DATASET = {"dataset": {"name": "d", "digest": "1", "source_type": "s", "source": "s"}}
 MLMODEL = json.dumps({"run_id": "r", "artifact_path": "a", "utc_time_created": "t", "flavors": {}})
-DIRECTORY = "$experiment/$run/artifacts"
+DIRECTORY = "$directory"
 TRACE, TRACES = {"trace_id": "tr-$trace"}, {"trace_ids": ["tr-$trace"]}
 ASSESSED = TRACE | {"assessment_id": "a-old"}
 ASSESSMENT = V3 + "traces/{trace_id}/assessments/{assessment_id}"
@@ -184,8 +184,9 @@ def served_routes():
 class Scenario:
     """An experiment, a run with a file, a trace, a logged model, and a registered model with two versions."""
 
-    def __init__(self, name):
+    def __init__(self, name, prefix="md/"):
         self.values = {"name": name, "trace": hashlib.sha256(name.encode()).hexdigest()[:32]}
+        self.values["store"] = f"stores/{prefix_tag(prefix)}unassigned"
 
     async def create(self, client):
         """Create the entities, and return the scenario."""
@@ -195,7 +196,8 @@ class Scenario:
 
         values = self.values
         values["experiment"] = (await call("POST experiments/create", **MODEL, **OLD_TAGS))["experiment_id"]
-        values["run"] = (await call("POST runs/create", run_name="first", **OLD_TAGS))["run"]["info"]["run_id"]
+        run = (await call("POST runs/create", run_name="first", **OLD_TAGS))["run"]["info"]
+        values["run"], values["directory"] = run["run_id"], run["artifact_uri"].removeprefix("mlflow-artifacts:/")
         logged = await call("POST logged-models", name="first", params=[], **OLD_TAGS)
         values["logged"] = logged["model"]["info"]["model_id"]
         await call("POST runs/log-metric", step=0, value=3)

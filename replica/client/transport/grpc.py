@@ -37,6 +37,7 @@ FRAMES_UNREAD_MAX: Final = 64
 
 _ATTACH: Final = method_path(SESSION, "Attach")
 _STATUS: Final = method_path(ADMIN, "Status")
+_HEALTH: Final = "/grpc.health.v1.Health/Check"
 
 
 class GrpcStream:
@@ -178,6 +179,21 @@ class GrpcPort:
             raise stream_error(endpoint, error.status, error.details()) from None
         finally:
             await channel.close()
+
+    async def check_health(self, endpoint: str, timeout_s: float) -> str:
+        """Return why a replica is not serving, or an empty string if it is. This needs no credential."""
+        from grpc_health.v1.health_pb2 import HealthCheckResponse  # only probes need it
+
+        try:
+            async with self._channel(endpoint) as channel, asyncio.timeout(timeout_s):
+                reply = HealthCheckResponse.FromString(await channel.unary(_HEALTH, b""))
+        except RpcError as error:
+            return str(stream_error(endpoint, error.status, error.details()))
+        except StreamLost as error:
+            return str(error)
+        except TimeoutError:
+            return f"{endpoint}: no response"
+        return "" if reply.status == HealthCheckResponse.SERVING else f"{endpoint}: not ready"
 
     async def call_admin(self, endpoint: str, method: str, request: bytes) -> AsyncGenerator[bytes, None]:
         """Yield the encoded responses of a method of `Admin`. Raises `RpcError`, `StreamLost`."""

@@ -15,9 +15,10 @@ from starlette.routing import Route, compile_path
 from replica.client import errors as client_errors
 from replica.console.artifacts import file_api
 from replica.console.artifacts.tree import RunTrees
+from replica.console.callers import CallerPool
 from replica.console.mlflow import codec, logged_models, registry, tracking
 from replica.console.mlflow.browsers import check_page_access
-from replica.console.mlflow.clients import Admit, ClientPool, tokens_of
+from replica.console.mlflow.clients import ApiClients, tokens_of
 from replica.console.mlflow.endpoint import Endpoint
 from replica.console.mlflow.file_names import listed_names
 from replica.console.mlflow.presigned import UNSUPPORTED, PresignedTransfers
@@ -25,7 +26,8 @@ from replica.console.mlflow.proxy import ArtifactProxy, to_file_infos
 from replica.console.mlflow.traces import routes as trace_routes
 from replica.console.mlflow.traces.otlp import export_spans
 from replica.console.mlflow.unserved import DISABLED, UI_RESPONSES, unserved_error
-from replica.console.visitors import Visitor
+from replica.console.teams import NO_TEAM, lacks_team
+from replica.console.visitors import Visitors
 from replica.datasets.content import errors as content_errors
 from replica.metadata import errors as metadata_errors
 from replica.metadata.mlflow.errors import MlflowError, invalid
@@ -98,23 +100,21 @@ class MlflowApi:
     """The API of one console.
 
     Args:
-        admit: opens a connection to the store with the token of a request, and checks it.
-        visitor_of: finds the browser session of a request from MLflow's web UI; None if the console serves no such UI.
+        callers: the connections to the store.
+        visitors: finds the browser session of a request from MLflow's web UI; None if the console serves no such UI.
     """
 
-    def __init__(
-        self, admit: Admit, trees: RunTrees, *, visitor_of: Callable[[Request], Visitor] | None = None
-    ) -> None:
-        self._visitor_of = visitor_of
-        self._clients = ClientPool(admit, trees.root)
+    def __init__(self, callers: CallerPool, trees: RunTrees, *, visitors: Visitors | None = None) -> None:
+        self._visitors = visitors
+        self._clients = ApiClients(callers, trees.root)
         self._proxy = ArtifactProxy(trees)
         self._files = file_api.FileApi(trees.root)
         self._presigned = PresignedTransfers(self._proxy, trees.root, trees.root.s3) if trees.root.s3 else None
         self._exact: dict[tuple[str, str], Handler] = {}
-        self._patterns: list[tuple[str, re.Pattern[str], Handler]] = []
+        self._patterns: list[tuple[str, str, re.Pattern[str], Handler]] = []
         for method, path, handler in self.handlers():
             if "{" in path:
-                self._patterns.append((method, re.compile(compile_path(path)[0].pattern, re.DOTALL), handler))
+                self._patterns.append((method, path, re.compile(compile_path(path)[0].pattern, re.DOTALL), handler))
             else:
                 self._exact[method, path] = handler
 
@@ -137,10 +137,9 @@ class MlflowApi:
         ]
 
     async def close(self) -> None:
-        """Close the connections to the store."""
+        """Stop the work in the background."""
         if self._presigned is not None:
             await self._presigned.close()
-        await self._clients.close()
 
     def handlers(self) -> Iterator[tuple[str, str, Handler]]:
         """Yield the method, path and handler of every route that uses the store."""
@@ -185,26 +184,33 @@ class MlflowApi:
 
     async def _dispatch(self, request: Request) -> object:
         headers = request.headers
-        is_from_ui = check_page_access(headers, serves_ui=self._visitor_of is not None)
+        is_from_ui = check_page_access(headers, serves_ui=self._visitors is not None)
         method = "GET" if request.method == "HEAD" else request.method
         path = re.sub(r"^/ajax-api/", "/api/", request.scope["path"])
         if (method, path) == ("GET", "/api/3.0/mlflow/server-info"):
+            request.state.route = path
             return {"store_type": "Synod", "workspaces_enabled": False, "features_enabled": DISABLED}
         if is_from_ui and (method, path) in UI_RESPONSES:
+            request.state.route = path
             return UI_RESPONSES[method, path]
-        handler, params = self._route(method, path)
-        if is_from_ui and self._visitor_of is not None:
-            caller = self._visitor_of(request).caller
+        request.state.route, handler, params = self._route(method, path)
+        if lacks_team(request):
+            if "prefix" in request.query_params:  # Synod's own client, which then tries the store's other consoles
+                return _json({"message": "it serves only the stores of teams"}, 421)
+            raise MlflowError("ENDPOINT_NOT_FOUND", f"{NO_TEAM} in MLFLOW_TRACKING_URI. Nothing was changed.")
+        if is_from_ui and self._visitors is not None:
+            caller = await self._visitors.caller_of(request)
             return await self._clients.serve_session(caller, lambda store: handler(store, request, params))
         tokens = tokens_of(headers.get("authorization", ""))
         return await self._clients.serve(tokens, request, lambda store: handler(store, request, params))
 
-    def _route(self, method: str, path: str) -> tuple[Handler, dict[str, str]]:
+    def _route(self, method: str, path: str) -> tuple[str, Handler, dict[str, str]]:
+        """Return the route's template, its handler and the path parameters."""
         if (handler := self._exact.get((method, path))) is not None:
-            return handler, {}
-        for accepted, pattern, handler in self._patterns:
+            return path, handler, {}
+        for accepted, template, pattern, handler in self._patterns:
             if accepted == method and (match := pattern.fullmatch(path)):
-                return handler, match.groupdict()
+                return template, handler, match.groupdict()
         if path.startswith("/api/2.0/mlflow-artifacts/"):  # this status makes the client fall back to the proxy
             raise MlflowError("NOT_IMPLEMENTED", UNSUPPORTED)
         raise unserved_error(method, path)

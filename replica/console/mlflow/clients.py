@@ -1,14 +1,10 @@
-"""The API's store connections, one per credential, so that the replicas enforce each client's rights."""
+"""The credentials of MLflow's clients, and each one's view of the store."""
 
 from __future__ import annotations
 
-import asyncio
 import base64
-from collections import OrderedDict
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from functools import partial
-from typing import Final, TypeAlias
 from weakref import WeakKeyDictionary
 
 from starlette.requests import Request
@@ -16,17 +12,13 @@ from starlette.requests import Request
 from replica.client.errors import Unauthenticated, Unavailable
 from replica.console.artifacts.root import ArtifactRoot
 from replica.console.artifacts.scope import confined_directory
+from replica.console.callers import CallerKey, CallerPool
 from replica.console.rights import Caller
+from replica.console.teams import team_of
 from replica.kv.auth.records import ALL_KEYS, FULL_RIGHTS
 from replica.metadata.mlflow.errors import MlflowError
 from replica.metadata.mlflow.store import MlflowStore
 from replica.passwords import password_token
-
-Admit: TypeAlias = Callable[[str, Request], Awaitable[Caller]]
-"""As `replica.console.visitors.Visitors.admit`."""
-
-CONNECTIONS_MAX: Final = 1000
-"""Beyond that, the least recently used connection is closed, and reopened on demand."""
 
 
 def tokens_of(authorization: str) -> tuple[str, ...]:
@@ -54,28 +46,25 @@ def tokens_of(authorization: str) -> tuple[str, ...]:
     return (token.strip(),)
 
 
-class ClientPool:
-    """An LRU cache of connections. Only credentials that the store has accepted enter it."""
+class ApiClients:
+    """Runs the API's handlers with the connection of each request's credential."""
 
-    def __init__(self, admit: Admit, root: ArtifactRoot) -> None:
-        self._admit = admit
+    def __init__(self, callers: CallerPool, root: ArtifactRoot) -> None:
+        self._callers = callers
         self._root = root
-        self._clients: OrderedDict[tuple[str, ...], Caller] = OrderedDict()
-        self._opening: dict[tuple[str, ...], asyncio.Task[Caller]] = {}
         self._stores: WeakKeyDictionary[Caller, MlflowStore] = WeakKeyDictionary()
 
     async def serve(
         self, tokens: tuple[str, ...], request: Request, handle: Callable[[MlflowStore], Awaitable[object]]
     ) -> object:
         """Run a request's handler as the holder of the first valid token. Raises `SynodError`."""
-        caller = await self._client_for(tokens, request)
+        key = CallerKey(tokens, team_of(request))
+        caller = request.state.caller = await self._callers.get(key, request)
         was_open = caller.rights == FULL_RIGHTS
         try:
             return await self.serve_session(caller, handle)
         except Unauthenticated:
-            if self._clients.get(tokens) is caller:  # another of the tokens may be valid now
-                del self._clients[tokens]
-                await caller.metadata.store.close()
+            await self._callers.discard(key, caller)  # another of the tokens may be valid now
             if len(tokens) > 1 and was_open:
                 raise Unavailable("the cluster has begun to require authentication") from None  # clients retry this
             raise
@@ -88,35 +77,3 @@ class ClientPool:
         is_confined = self._root.shared or caller.rights is None or caller.rights.writable != ALL_KEYS
         store.experiments.directory = confined_directory(store.metadata.keys.prefix.decode()) if is_confined else ""
         return await caller.serve(partial(handle, store))
-
-    async def _client_for(self, tokens: tuple[str, ...], request: Request) -> Caller:
-        if (client := self._clients.get(tokens)) is not None:
-            self._clients.move_to_end(tokens)
-            return client
-        if tokens not in self._opening:
-            self._opening[tokens] = asyncio.create_task(self._open(tokens, request))
-        return await asyncio.shield(self._opening[tokens])
-
-    async def _open(self, tokens: tuple[str, ...], request: Request) -> Caller:
-        try:
-            caller = self._clients[tokens] = await self._admit_first(tokens, request)
-        finally:
-            del self._opening[tokens]
-        if len(self._clients) > CONNECTIONS_MAX:
-            await self._clients.popitem(last=False)[1].metadata.store.close()
-        return caller
-
-    async def _admit_first(self, tokens: tuple[str, ...], request: Request) -> Caller:
-        for token in tokens[:-1]:
-            with suppress(Unauthenticated):
-                return await self._admit(token, request)
-        return await self._admit(tokens[-1], request)
-
-    async def close(self) -> None:
-        """Close all connections."""
-        opening = list(self._opening.values())
-        for task in opening:
-            task.cancel()
-        await asyncio.gather(*opening, return_exceptions=True)
-        await asyncio.gather(*(caller.metadata.store.close() for caller in self._clients.values()))
-        self._clients.clear()

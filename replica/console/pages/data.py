@@ -15,7 +15,9 @@ from starlette.responses import Response
 
 from replica.console.artifacts.data_roots import DataRoots
 from replica.console.rendering import render_page
+from replica.console.teams import team_of
 from replica.datasets.content import ContentError, Data
+from replica.datasets.content.cache import Cache, default_cache_directory
 from replica.datasets.exploration import Diff, Profile, diff, profile
 from replica.datasets.exploration.lineage import recorded
 from replica.datasets.interfaces import MADE_BY, is_report
@@ -134,7 +136,10 @@ async def _read_data(request: Request, version: Artifact, revision: int, values:
 async def _open(request: Request, version: Artifact | str, revision: int) -> Data:
     metadata: AsyncMetadata = request.state.visitor.metadata
     roots: DataRoots = request.app.state.data_roots
-    data = await metadata.open(version, at=revision)
+    # A writer chooses the digests of its versions, so a shared cache would give it another team's blocks.
+    team = team_of(request)
+    cache = await asyncio.to_thread(Cache, default_cache_directory() / "teams" / team) if team else None
+    data = await metadata.open(version, at=revision, cache=cache)
     await roots.require(data, metadata.backend, revision)
     # Even a package's first rows need its annotations and splits in memory.
     if await asyncio.to_thread(sum, map(_bytes_to_read, data._joined_parts)) > COMPUTED_BYTES_MAX:

@@ -203,3 +203,6 @@ document.addEventListener("DOMContentLoaded", () => {
   const { live, every } = document.body.dataset;
   if (live || every) follow((every || 1) * 1000);
 });
+
+// Behind a proxy, only the browser knows the console's public address.
+for (const each of all("[data-origin]")) each.textContent = location.origin;

@@ -12,7 +12,7 @@ class Right(Flag):
     NONE = 0
     AUTHENTICATED = auto()
     READ = auto()
-    """The keys under ``md/``, as for `WRITE`."""
+    """The keys under ``md/`` and those of the team ``ours``, as for `WRITE`."""
     WRITE = auto()
     LEASES = auto()
     ALL_KEYS = auto()
@@ -30,6 +30,7 @@ CREDENTIALS = {
     "revoked file token": OPEN,
     "wrong password": OPEN,
     "user of other keys": ANY | LEASES,
+    "member of another team": ANY | LEASES,
     "reading user": ANY | READ | LEASES,
     "reading file token": ANY | READ | ALL_KEYS,
     "password": OWNER,
@@ -128,7 +129,7 @@ CONSOLE = {
     **{f"GET {route}": (READ, url or route) for route, (_, url) in PAGES.items()},
     **{f"GET {route}": (READ, route) for route in ("/live", "/live.json")},
     "GET /cluster": (ANY, "/cluster"),
-    **{f"GET {route}": (OPEN, route) for route in ("/", "/sign-in", "/plotly.js")},
+    **{f"GET {route}": (OPEN, route) for route in ("/", "/ready", "/sign-in", "/plotly.js")},
     "GET /static": (OPEN, "/static/console.css"),
     "POST /change/{id:int}/{what}": (WRITE, "/change/{run}/tag"),
     "POST /change/{id:int}/purge": (WRITE, "/change/{spare}/purge"),

@@ -6,7 +6,9 @@ from contextlib import asynccontextmanager
 import httpx
 
 from replica.console import Settings, create_app
+from replica.metadata import AsyncMetadata
 from replica.passwords import parse_password_token
+from replica.teams import team_prefix, team_roles
 
 
 @asynccontextmanager
@@ -44,3 +46,22 @@ async def add_user(auth, name, access, prefix):
     await auth.add_role(name)
     await auth.grant_permission(name, access, prefix=prefix)
     await auth.grant_role(name, name)
+
+
+async def add_team(store, name, *members):
+    """Create a team's roles and store, and its members, who may write and have the password ``secret``."""
+    for role, permission in team_roles(name).items():
+        await store.auth.add_role(role)
+        await store.auth.grant_permission(role, permission.access, prefix=permission.key)
+    await AsyncMetadata(store, prefix=team_prefix(name)).open()
+    for member in members:
+        await store.auth.add_user(member, "secret")
+        await store.auth.grant_role(member, f"{name}-write")
+
+
+def stand_in_ui(directory):
+    """Create the least that passes for the static files of MLflow's web UI, and return its path."""
+    directory.mkdir()
+    (directory / "index.html").write_text('<script src="static-files/main.js"></script>')
+    (directory / "asset-manifest.json").write_text("{}")
+    return str(directory)

@@ -24,8 +24,17 @@ from replica.metadata.model import FILE_TYPE
 from replica.node.availability import Condition
 from replica.passwords import hash_token, password_token
 from replica.rpc import Channel, Status, TlsFiles
+from replica.teams import team_prefix
 from tests.integration.access import rules
-from tests.integration.access.support import add_user, authorization, console_client, post_form, sign_in_fields
+from tests.integration.access.support import (
+    add_team,
+    add_user,
+    authorization,
+    console_client,
+    post_form,
+    sign_in_fields,
+    stand_in_ui,
+)
 from tests.support.etcd import StreamClient
 from tests.support.etcd_auth import UsersClient, path_of, request_of
 from tests.support.mlflow_routes import SAMPLES, Scenario, served_routes
@@ -34,6 +43,9 @@ from tests.support.nodes import nodes
 pytestmark = pytest.mark.timeout(600)
 
 ALLOWED, DENIED, UNAUTHENTICATED = "allowed", "denied", "unauthenticated"
+
+BEARERS = {"unknown token", "revoked file token", "member of another team", "reading user"}
+"""These also request the pages with a header instead of a cookie."""
 
 
 class Site:
@@ -56,6 +68,10 @@ class Site:
         self.admin, auth = admin, admin.auth
         for user in ("root readwrite md/", "owner readwrite md/", "reader read md/", "other readwrite other/"):
             await add_user(auth, *user.split())
+        await add_team(admin, "ours")
+        await add_team(admin, "theirs", "neighbour")
+        await auth.grant_role("owner", "ours-write")
+        await auth.grant_role("reader", "ours-read")
         await auth.enable()
         await auth.revoke_token("revoked")
         await auth.import_token(Token("expired", hash_token("expired"), "admin", expires_at=1.0))
@@ -66,14 +82,15 @@ class Site:
             "revoked file token": "revoked",
             "wrong password": password_token("root", "wrong"),
             "user of other keys": await auth.create_token("other", user="other"),
+            "member of another team": password_token("neighbour", "secret"),
             "reading user": await auth.create_token("reader", user="reader"),
             "reading file token": "reading",
             "password": password_token("owner", "secret"),
             "login token": await self.node.engine.access.login("owner", "secret"),
             "certificate": "",
-            "prefix token": await auth.create_token("prefix", "write", prefixes=["md/"]),
+            "prefix token": await auth.create_token("prefix", "write", prefixes=["md/", "teams/ours/"]),
             "writing token": await auth.create_token("writing", "write"),
-            "admin prefix token": await auth.create_token("admin prefix", "admin", prefixes=["md/"]),
+            "admin prefix token": await auth.create_token("admin prefix", "admin", prefixes=["md/", "teams/ours/"]),
             "admin token": await auth.create_token("admin", "admin"),
             "root's password": password_token("root", "secret"),
         }
@@ -240,34 +257,66 @@ async def test_etcds_http_routes(site):
     site.assert_no_mismatch()
 
 
-@pytest.fixture
-async def console(site, tmp_path, monkeypatch):
+@pytest.fixture(params=["one store", "teams"])
+async def console(site, tmp_path, monkeypatch, request):
     """A console whose own certificate is root's, which must give its visitors nothing."""
     monkeypatch.setenv("SYNOD_ARTIFACTS", str(tmp_path / "root"))
-    async with console_client(site.address, tmp_path / "root", **site.tls_options("root")) as client:
+    settings = {"teams": request.param == "teams", "mlflow_ui": stand_in_ui(tmp_path / "ui")}
+    async with console_client(site.address, tmp_path / "root", **settings, **site.tls_options("root")) as client:
+        client.has_teams, client.prefix = settings["teams"], team_prefix("ours") if settings["teams"] else "md/"
+        if client.has_teams:
+            client.base_url = client.base_url.join("/t/ours")
         yield client
+
+
+async def console_callers(site, console):
+    """Yield the credentials that a console accepts. Its teams differ in rights, not in how they authenticate."""
+    for_teams = {"unknown token", "member of another team", "reading user", "password", "root's password"}
+    async for caller in site.callers():
+        if caller.name in for_teams or not (console.has_teams or caller.name == "certificate"):
+            yield caller
+
+
+async def sign_in(site, console, caller):
+    """Start a new session. A user without rights to the store has them just for that."""
+    console.cookies.clear()
+    user = {"user of other keys": "other", "member of another team": "neighbour"}.get(caller.name)
+    if user:
+        await site.admin.auth.grant_role(user, "reader")
+    await post_form(console, "/sign-in", sign_in_fields(caller.token))
+    if user:
+        await site.admin.auth.revoke_role(user, "reader")
 
 
 @pytest.mark.heavy
 async def test_mlflows_routes(site, console):
+    """As MLflow's clients call them, and for those who may change nothing, as its web UI does too."""
+
     async def new_scenario(name, after=""):
         console.headers.update(authorization("setup"))
-        scenario = await Scenario(name).create(console)
+        scenario = await Scenario(name, console.prefix).create(console)
         if after:
             await scenario.send(console, after)
         return scenario
 
-    usual = await new_scenario("usual")
-    special = {route: await new_scenario(route[5:9], sample.after) for route, sample in SAMPLES.items() if sample.after}
-    async for caller in site.callers():
-        if caller.name == "certificate":
-            continue  # a console accepts no client certificates
-        console.headers.update(authorization(caller.token))
+    async def call_all(caller, kind):
         for route, needed in rules.MLFLOW.items():
             response = await special.get(route, usual).send(console, route)
-            site.expect(caller, route, needed, outcome_of_status(response.status_code))
+            site.expect(caller, f"{route} from {kind}", needed, outcome_of_status(response.status_code))
+
+    usual = await new_scenario("usual")
+    special = {route: await new_scenario(route[5:9], sample.after) for route, sample in SAMPLES.items() if sample.after}
+    async for caller in console_callers(site, console):
+        console.headers.update(authorization(caller.token))
+        await call_all(caller, "a client")
         if rules.WRITE in caller.rights:
             usual = await new_scenario(hash_token(caller.name))
+        elif caller.name in {"member of another team", "reading user"}:
+            del console.headers["authorization"]
+            await sign_in(site, console, caller)
+            console.headers["sec-fetch-site"] = "same-origin"
+            await call_all(caller, "the UI")
+            del console.headers["sec-fetch-site"]
     site.assert_no_mismatch()
 
 
@@ -279,25 +328,31 @@ async def test_console_routes(site, console, tmp_path, monkeypatch):
         yield ""
 
     monkeypatch.setattr(live_updates, "stream", no_events)  # the test's transport waits for the end of a response
-    md, path = AsyncMetadata(site.admin), tmp_path / "notes.txt"
+    md, path = AsyncMetadata(site.admin, prefix=console.prefix), tmp_path / "notes.txt"
     path.write_text("notes")
     async with md.execution("synod.run", context="e", params={"lr": 1}) as run:
         await run.log(0, {"loss": 1.0})
         await run.log_artifact(path)
         model = await run.log_model(path, "m")
     (experiment,) = await md.contexts_of(run.id)
-    await site.admin.auth.grant_role("other", "reader")  # only until it has signed in
-    async for caller in site.callers():
-        if caller.name == "certificate":
-            continue
+    routes = rules.CONSOLE | {"GET /mlflow-ui": (rules.READ, "/mlflow-ui")}
+    if console.has_teams:  # anyone may sign in, to see which teams they are in
+        routes["POST /sign-in"] = (rules.ANY, "/sign-in")
+    async for caller in console_callers(site, console):
         spare = await md.put_artifact(FILE_TYPE, name="spare")
+        ids = {"run": run.id, "model": model.id, "experiment": experiment.id, "spare": spare.id}
         form = sign_in_fields(caller.token)
-        await post_form(console, "/sign-in", form)
-        if caller.name == "user of other keys":
-            await site.admin.auth.revoke_role("other", "reader")
         form |= {"name": "tag", "value": caller.name, "runs": run.id, f"name-{run.id}": caller.name, "confirmed": "1"}
-        for route, (needed, template) in rules.CONSOLE.items():
-            url = template.format(run=run.id, model=model.id, experiment=experiment.id, spare=spare.id)
+        console.cookies.clear()
+        for route, (needed, template) in routes.items():
+            if route.startswith("GET") and needed and caller.name in BEARERS:
+                bearer = {"authorization": f"Bearer {caller.token}"}
+                response = await console.get(template.format(**ids), headers=bearer)
+                admitted = needed if console.has_teams else rules.READ  # as at the sign-in
+                site.expect(caller, f"{route} as a bearer", admitted, outcome_of_status(response.status_code))
+        await sign_in(site, console, caller)
+        for route, (needed, template) in sorted(routes.items(), key=lambda item: item[0] == "POST /sign-out"):
+            url = template.format(**ids)
             response = await (console.get(url) if route.startswith("GET") else post_form(console, url, form))
             assert response.status_code not in {400, 404}, (route, caller.name)
             site.expect(caller, route, needed, outcome_of_status(response.status_code))

@@ -75,3 +75,37 @@ tests:
             exp_annotations:
               summary: No backup has completed for hours, or ever.
               description: See the log of synod-backup.service or of the CronJob synod-backup.
+  # Two consoles, which die one after the other. Before that, a tenth of one's requests fail.
+  - interval: 1m
+    input_series:
+      - { series: 'up{job="web", instance="1"}', values: 1x19 0x40 }
+      - { series: 'up{job="web", instance="2"}', values: 1x39 0x20 }
+      - { series: 'synod_console_ready{job="web", instance="1"}', values: 1x19 stale }
+      - { series: 'synod_console_ready{job="web", instance="2"}', values: 1x39 stale }
+      - { series: 'synod_console_requests_total{job="web", route="/runs", status="200"}', values: 0+90x39 }
+      - { series: 'synod_console_requests_total{job="web", route="/runs", status="503"}', values: 0x19 10+10x19 }
+    alert_rule_test:
+      - { eval_time: 19m, alertname: SynodConsoleErrors, exp_alerts: [] }
+      - { eval_time: 19m, alertname: SynodConsoleNotReady, exp_alerts: [] }
+      - { eval_time: 39m, alertname: SynodConsoleUnavailable, exp_alerts: [] }
+      - eval_time: 39m
+        alertname: SynodConsoleErrors
+        exp_alerts:
+          - exp_labels: { job: web, severity: warning }
+            exp_annotations:
+              summary: More than 5 % of the consoles' requests fail.
+              description: Group `synod_console_requests_total` by route and status, and read the consoles' logs.
+      - eval_time: 39m
+        alertname: SynodConsoleNotReady
+        exp_alerts:
+          - exp_labels: { job: web, instance: "1", severity: warning }
+            exp_annotations:
+              summary: The console 1 is down or not ready.
+              description: Read its `/ready` and its log.
+      - eval_time: 45m
+        alertname: SynodConsoleUnavailable
+        exp_alerts:
+          - exp_labels: { job: web, severity: critical }
+            exp_annotations:
+              summary: No console is ready.
+              description: Browsers and MLflow's clients fail. Read `/ready` and the log of a console.

@@ -26,9 +26,7 @@ UNIT = DEPLOY / "systemd" / "synod@.service"
 
 
 def rules() -> list[dict[str, Any]]:
-    (group,) = yaml.safe_load(ALERTS.read_text())["groups"]
-    found: list[dict[str, Any]] = group["rules"]
-    return found
+    return [rule for group in yaml.safe_load(ALERTS.read_text())["groups"] for rule in group["rules"]]
 
 
 def test_every_alert_has_a_severity_a_summary_and_a_description() -> None:
@@ -40,12 +38,16 @@ def test_every_alert_has_a_severity_a_summary_and_a_description() -> None:
 
 def test_every_health_check_has_an_alert_and_every_alert_a_runbook_entry() -> None:
     page = (DEPLOY.parent / "docs" / "how-to" / "troubleshooting.md").read_text()
-    assert set(re.findall(r'check="(\w+)"', ALERTS.read_text())) == set(Check) - {Check.SERVING}  # that is synod_ready
+    assert set(re.findall(r'synod_health{.*check="(\w+)"', ALERTS.read_text())) == set(Check) - {
+        Check.SERVING
+    }  # that is synod_ready
     assert set(re.findall(r"`(Synod[A-Z]\w+)`", page)) == {rule["alert"] for rule in rules()}
 
 
 def test_alerts_use_existing_metrics_and_take_rates_of_counters_only() -> None:
     known = {name: kind for name, (kind, _) in documented().items()}
+    page = (DEPLOY.parent / "docs" / "how-to" / "monitoring.md").read_text()
+    known |= dict(re.findall(r"\| `(synod_console_\w+)\S*` \| (\w+)", page))
     for rule in rules():
         names = set(re.findall(r"synod_\w+", rule["expr"]))
         assert {name.removesuffix("_bucket") for name in names} <= known.keys(), rule["alert"]

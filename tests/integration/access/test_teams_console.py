@@ -1,0 +1,195 @@
+"""One console for all teams, and the names that its changes get in the audit log."""
+
+import asyncio
+import re
+from types import SimpleNamespace
+
+import pytest
+
+from replica.client import connect_async
+from replica.metadata import AsyncMetadata
+from replica.passwords import password_token
+from replica.teams import team_prefix
+from tests.integration.access import rules
+from tests.integration.access.support import add_team, add_user, authorization, console_client, post_form
+from tests.support.mlflow import console_process, mlflow_python, run_script
+from tests.support.mlflow_routes import API, Scenario
+from tests.support.nodes import nodes
+
+ROOT, ANN, BOB = (password_token(name, "secret") for name in ("root", "ann", "bob"))
+
+
+@pytest.fixture
+async def site(tmp_path, monkeypatch):
+    """Ann is in the team ``vision``, and bob in ``vision-2``."""
+    root = tmp_path / "root"
+    monkeypatch.setenv("SYNOD_ARTIFACTS", str(root))
+    monkeypatch.setenv("SYNOD_DATA_CACHE", str(tmp_path / "cache"))
+    async with nodes(tmp_path, 1) as cluster:
+        await cluster.start()
+        await cluster.ready()
+        address = cluster.members[1][1]
+        async with connect_async(address, timeout_s=60) as store:
+            await add_user(store.auth, "root", "read", "none/")
+            await add_team(store, "vision", "ann")
+            await add_team(store, "vision-2", "bob")
+            await store.auth.enable()
+        async with (
+            connect_async(address, token=ROOT, timeout_s=60) as admin,
+            console_client(address, root, teams=True, base_path="/lab") as client,
+        ):
+            md = AsyncMetadata(admin, prefix=team_prefix("vision"))
+            yield SimpleNamespace(address=address, admin=admin, md=md, client=client, root=root)
+
+
+def enter(client, team, token):
+    client.base_url = client.base_url.join(f"/lab/t/{team}" if team else "/lab")
+    client.headers.update(authorization(token))
+    return client
+
+
+def bearer(token):
+    return {"authorization": f"Bearer {token}"}
+
+
+async def test_a_visitor_sees_only_its_own_teams_and_stays_under_their_urls(site):
+    client = enter(site.client, "", "")
+
+    async def teams(**options):
+        return re.findall(r'href="/lab/t/([\w-]+)/runs"', (await client.get("/", **options)).text)
+
+    assert (await client.get("/")).status_code == 401
+    assert await teams(headers=bearer(ROOT)) == ["vision", "vision-2"]
+    signed_in = await post_form(client, "/sign-in", {"user": "ann", "password": "secret"})
+    assert (await client.get(signed_in.headers["location"].removeprefix("/lab"))).headers["location"] == "/lab/"
+    assert await teams() == ["vision"]
+    assert (await client.get("/t/vision")).headers["location"] == "/lab/t/vision/runs"
+    async with site.md.execution("synod.run", name="first", context="e"):
+        pass
+    urls = set(re.findall(r'(?:href|action|data-live)="(/[^"]*)"', (await client.get("/t/vision/runs")).text))
+    assert {url for url in urls if not url.startswith(("/lab/t/vision/", "/lab/static/"))} == {"/lab/"}
+    assert len(urls) > 10
+    # Whether a team exists is not shown to those outside it.
+    assert [(await client.get(f"/t/{team}/runs")).status_code for team in ("vision-2", "none")] == [403, 403]
+
+
+async def test_a_url_without_a_team_or_with_a_wrong_one_says_so_and_creates_nothing(site):
+    client, revision = enter(site.client, "", ROOT), await site.md.revision()
+    for path, advice in (("", "add /t/TEAM"), ("/t/visoin", "synod team add visoin")):
+        call = await client.post(f"{path}{API}experiments/create", json={"name": "e"})
+        page = await client.get(f"{path}/runs.csv", headers=bearer(ROOT))
+        assert [(each.status_code, advice in each.text) for each in (call, page)] == [(404, True)] * 2
+    for team in ("Vision", "a" * 35, "a" * 100, "..%2Fvision"):
+        assert (await client.get(f"/t/{team}/runs", headers=bearer(ROOT))).status_code == 404
+    assert await site.md.revision() == revision
+
+
+@pytest.mark.heavy
+async def test_the_ids_and_paths_of_another_team_lead_nowhere_under_ones_own_url(site, tmp_path):
+    client = enter(site.client, "vision", ANN)
+    ours = await Scenario("ours", team_prefix("vision")).create(client)
+    await ours.send(client, "POST runs/set-tag", key="note", value="classified")
+    (tmp_path / "notes.txt").write_text("classified")
+    await client.put(f"/api/2.0/mlflow-artifacts/artifacts/{ours.values['directory']}/old.txt", content="classified")
+    async with site.md.execution("synod.run", name="classified", context="classified") as run:
+        await run.log(0, {"loss": 1.0, "classified": 1.0})
+        await run.log_artifact(tmp_path / "notes.txt")
+        model = await run.log_model(tmp_path / "notes.txt", "m")
+    (experiment,) = await site.md.contexts_of(run.id)
+    ids = {"run": run.id, "model": model.id, "experiment": experiment.id}
+    pages = [url.format(**ids) for route, (_, url) in rules.CONSOLE.items() if route[:3] == "GET" and url != "/live"]
+    reads = [route for route, needed in rules.MLFLOW.items() if needed != rules.WRITE]
+
+    async def leaks(token, routes):
+        responses = [await client.get(url, headers=bearer(token)) for url in pages if url != "/plotly.js"]
+        responses += [await ours.send(client, route) for route in routes]
+        assert max(response.status_code for response in responses) < 500
+        return [str(response.url) for response in responses if "classified" in response.text]
+
+    async def contents():
+        keys = [(item.key, item.value) async for item in site.admin.range(prefix=team_prefix("vision"))]
+        return keys, (site.root / ours.values["directory"] / "old.txt").read_text()
+
+    assert len(await leaks(ANN, reads)) > 15  # which also fills the console's caches
+    before = await contents()
+    enter(client, "vision-2", BOB)
+    assert await leaks(BOB, rules.MLFLOW) == []
+    await Scenario("theirs", team_prefix("vision-2")).create(client)
+    assert await leaks(BOB, rules.MLFLOW) == []
+    assert await contents() == before
+
+    revision = await site.md.revision()
+    live = f"/live.json?after={revision}"
+    assert (await client.get(live, headers=bearer(BOB))).json() == {"changed": False}
+    await site.md.tag(run.id, {"k": "v"})
+    assert (await client.get(live, headers=bearer(BOB))).json() == {"changed": False}
+
+
+async def test_the_audit_log_and_model_versions_name_the_authenticated_user(site, tmp_path):
+    robot = await site.admin.auth.create_token("robot", "write", prefixes=[team_prefix("vision")])
+    client, md = enter(site.client, "vision", ANN), site.md
+
+    async def last_change():
+        record = [each async for each in md.audit()][-1]
+        return record.action, record.actor, record.user
+
+    await client.post(API + "registered-models/create", json={"name": "net"})
+    version = {"name": "net", "source": "s3://elsewhere/net"}
+    for token, name in ((ANN, "ann"), (robot, "token:robot")):
+        created = await client.post(API + "model-versions/create", json=version, headers=authorization(token))
+        assert created.json()["model_version"]["user_id"] == name
+        assert await last_change() == ("create model version", name, name)
+
+    await post_form(client, "/sign-in", {"user": "ann", "password": "secret"})
+    await post_form(client, f"/change/{(await md.lookup('net@2')).id}/model-alias", {"alias": "best"})
+    assert await last_change() == ("alias", "ann", "ann")
+    assert [move.actor for move in await md.promotions("net@best")] == ["ann"]
+
+    async with connect_async(site.address, token=await site.admin.auth.create_token("laptop", user="ann")) as store:
+        native = AsyncMetadata(store, prefix=team_prefix("vision"), actor="nightly")
+        await native.publish(await native.draft("model", "net", properties={"synod.author": "bob"}))
+    assert await last_change() == ("publish", "nightly", "ann")
+    found = await client.get(API + "model-versions/search")
+    assert [each["user_id"] for each in found.json()["model_versions"]] == ["ann", "token:robot", "ann"]
+    assert "<td>token:robot</td>" in (await client.get("/models/net")).text
+    assert 'ann <span class="type">as nightly' in (await client.get("/audit")).text
+
+
+async def test_a_right_guess_does_not_evade_the_limit_on_wrong_passwords(site):
+    client = enter(site.client, "vision", ANN)
+    assert (await client.get(API + "experiments/search")).status_code == 200
+    client._transport.client = ("192.0.2.1", 1)
+    for password in ("one", "two", "three", "four", "secret"):
+        response = await client.get(API + "experiments/search", auth=("ann", password))
+    assert "too many wrong passwords" in response.text
+
+
+@pytest.mark.peers
+async def test_two_teams_use_mlflows_client_through_one_console(site, tmp_path):
+    script = """
+import mlflow, os, sys
+user, other = os.environ["MLFLOW_TRACKING_USERNAME"], sys.argv[1]
+mlflow.set_experiment("same name")
+with mlflow.start_run() as run:
+    mlflow.log_text(user, "model/weights")
+client = mlflow.MlflowClient()
+client.create_registered_model("net")
+version = client.create_model_version("net", run.info.artifact_uri + "/model", run.info.run_id)
+copy = mlflow.artifacts.download_artifacts("models:/net/1", dst_path=user)
+runs = client.search_runs([run.info.experiment_id])
+print("result", open(copy + "/weights").read(), version.version, version.user_id, len(runs))
+try:
+    mlflow.MlflowClient(other).search_experiments()
+except mlflow.MlflowException as error:
+    print("result", error.error_code)
+"""
+
+    def run(python):
+        with console_process(site.address, site.root, "--teams") as console:
+            urls = {"ann": f"{console.url}/t/vision", "bob": f"{console.url}/t/vision-2"}
+            for user, other in (("ann", "bob"), ("bob", "ann")):
+                login = {"MLFLOW_TRACKING_USERNAME": user, "MLFLOW_TRACKING_PASSWORD": "secret"}
+                output = run_script(python, script, urls[user], urls[other], cwd=tmp_path, **login)
+                assert re.findall("result (.*)", output) == [f"{user} 1 {user} 1", "PERMISSION_DENIED"]
+
+    await asyncio.to_thread(run, mlflow_python())
