@@ -10,6 +10,7 @@ PostgreSQL (fsync on, if installed), and then verifies that all acknowledged wri
 points per second from one program. ``found`` times searches by metric, and ``pages`` does so through the console and
 MLflow. ``mlflow`` times MLflow's client against the console and against ``mlflow server`` on PostgreSQL. ``slow``
 measures the space and CPU time of points that arrive step by step, and ``many`` the reads of very long curves.
+``files`` times a large upload and download through a console and through ``mlflow server``.
 
 All are sensitive to background load, so ratios within one run are more reliable than absolute numbers.
 """

@@ -11,6 +11,7 @@ from bench.micro.micro_metadata import (
     append,
     compare,
     console_search,
+    files,
     many_points,
     mlflow_api,
     run_table,
@@ -31,6 +32,7 @@ COMMANDS: dict[str, ModuleType] = {
     "mlflow": mlflow_api,
     "traces": traces,
     "runs": run_table,
+    "files": files,
 }
 
 
