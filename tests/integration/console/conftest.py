@@ -1,7 +1,6 @@
 """Fixtures of the browser tests: Chromium, and a cluster that requires tokens."""
 
 import asyncio
-import shutil
 
 import pytest
 
@@ -11,27 +10,9 @@ from tests.support.nodes import nodes
 
 @pytest.fixture(scope="module")
 def chromium():
-    webdriver = pytest.importorskip("selenium.webdriver")
-    program, driver = shutil.which("chromium"), shutil.which("chromedriver")
-    if not (program and driver):
-        pytest.skip("needs chromium and chromedriver: run `make peers`")
-    options = webdriver.ChromeOptions()
-    options.binary_location = program
-    for argument in (
-        "--headless=new",
-        "--no-sandbox",
-        "--disable-gpu",
-        "--disable-dev-shm-usage",
-        "--window-size=1280,900",
-        "--no-proxy-server",
-        "--host-resolver-rules=MAP *.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost",
-        "--disable-background-networking",
-        "--disable-component-update",
-    ):
-        options.add_argument(argument)
-    options.page_load_strategy = "eager"  # tests wait for what they need, and a busy machine loads Plotly slowly
-    options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
-    with webdriver.Chrome(options=options, service=webdriver.ChromeService(driver)) as opened:
+    from tests.integration.console.support import open_chromium
+
+    with open_chromium() as opened:
         yield opened
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import shutil
 from types import SimpleNamespace
 
 import pytest
@@ -35,6 +36,33 @@ async def served(endpoints, **settings):
     finally:
         server.should_exit = True
         await task
+
+
+@contextlib.contextmanager
+def open_chromium(*arguments):
+    webdriver = pytest.importorskip("selenium.webdriver")
+    program, driver = shutil.which("chromium"), shutil.which("chromedriver")
+    if not (program and driver):
+        pytest.skip("needs chromium and chromedriver: run `make peers`")
+    options = webdriver.ChromeOptions()
+    options.binary_location = program
+    for argument in (
+        "--headless=new",
+        "--no-sandbox",
+        "--disable-gpu",
+        "--disable-dev-shm-usage",
+        "--window-size=1280,900",
+        "--no-proxy-server",
+        "--host-resolver-rules=MAP *.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost",
+        "--disable-background-networking",
+        "--disable-component-update",
+        *arguments,
+    ):
+        options.add_argument(argument)
+    options.page_load_strategy = "eager"  # tests wait for what they need, and a busy machine loads Plotly slowly
+    options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
+    with webdriver.Chrome(options=options, service=webdriver.ChromeService(driver)) as opened:
+        yield opened
 
 
 class Browser:

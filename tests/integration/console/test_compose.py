@@ -20,6 +20,7 @@ from deploy.members import Members
 from replica.client import SynodError, connect
 from tests.support.containers import PROJECT, collect_wheels, engine, image_skip_reason
 from tests.support.docs import shell_blocks
+from tests.support.file_exchange import exchange_files
 from tests.support.mlflow import mlflow_python, run_script
 
 pytestmark = [pytest.mark.docker, pytest.mark.timeout(2400)]
@@ -160,6 +161,27 @@ def test_etcdctl_mlflow_and_a_browser_work_before_and_after_containers_are_kille
     project.wait_healthy()
     use("console-replaced")
     assert httpx.get(f"{project.url}/cluster", trust_env=False, timeout=TIMEOUT_S).is_success
+
+
+class Laptop:
+    """A user of the host, with a home of their own and no setting but the addresses."""
+
+    def __init__(self, project, disk):
+        self.disk = disk
+        disk.mkdir()
+        self._variables = {name: os.environ[name] for name in ("PATH", "PYTHONPATH") if name in os.environ}
+        self._variables |= {"HOME": str(disk), "SYNOD_ENDPOINTS": ",".join(project.endpoints)}
+        self._variables |= {"MLFLOW_TRACKING_URI": project.url, "MLFLOW_DISABLE_TELEMETRY": "true"}
+
+    def execute(self, *command):
+        options = {"cwd": self.disk, "env": self._variables, "stdout": subprocess.PIPE, "text": True}
+        return subprocess.run(command, check=True, **options).stdout
+
+
+def test_every_writer_and_reader_of_files_agree(project, chromium, tmp_path):
+    exchange_files(Laptop(project, tmp_path / "writer"), Laptop(project, tmp_path / "reader"), chromium, project.url)
+    for service in ("replica-2", "console"):
+        project("exec", "-T", service, "synod", "md", "download", "native", "--timeout", "60")
 
 
 def test_a_backup_is_restored_with_the_manuals_commands(project):
