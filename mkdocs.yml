@@ -80,6 +80,7 @@ nav:
           - how-to/traces.md
           - how-to/optuna.md
           - how-to/import.md
+          - how-to/files.md
           - how-to/move-and-back-up.md
           - how-to/metadata.md
           - how-to/console.md

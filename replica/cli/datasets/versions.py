@@ -44,7 +44,7 @@ def content_errors(*, as_json: bool) -> Iterator[None]:
 @click.option("--of", "parts", multiple=True, metavar="NAME@VERSION", help="A version it is based on; repeatable.")
 @click.option("--uri", default="", help="Copy the data here; by default they stay in place.")
 @click.option(
-    "--copy/--no-copy", default=None, help="Publish a copy in SYNOD_DATA_FOLDER, so that DATA may change afterwards."
+    "--copy/--no-copy", default=None, help="Publish a copy in the store's files, so that DATA may change afterwards."
 )
 @click.option("--key", multiple=True, metavar="COLUMN", help="A column of the rows' primary key.")
 @click.option(

@@ -27,7 +27,7 @@ PARQUET: Final = ".parquet"
 _artifacts_option = click.option(
     "--artifacts",
     metavar="DIRECTORY|URL",
-    help="This store's artifact root, as given to `synod console`.  [default: SYNOD_ARTIFACTS, or a local directory]",
+    help="This store's artifact root, as given to `synod console`.  [default: SYNOD_ARTIFACTS, or the recorded one]",
 )
 
 

@@ -32,7 +32,7 @@ EPILOG: Final = f"A fault, such as a missing or damaged file, gives exit status 
 artifacts_option = click.option(
     "--artifacts",
     metavar="DIRECTORY|URL",
-    help="The store's artifact root.  [default: SYNOD_ARTIFACTS, or a local directory]",
+    help="The store's artifact root.  [default: SYNOD_ARTIFACTS, or the recorded one]",
 )
 dry_run_option = click.option("--dry-run", is_flag=True, help="Print what there is to do, and change nothing.")
 

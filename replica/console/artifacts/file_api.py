@@ -1,8 +1,8 @@
 """The API through which Synod's own clients reach the artifact root: see `replica.datasets.content.console_files`.
 
 It serves stored paths, not the trees of runs, within the caller's `ArtifactScope`. It never changes a file: a client
-may add files to an upload until that is registered, and remove those of traces or that the collector has condemned. The
-console keeps nothing between requests, so each may reach another one.
+may add files to an upload until that is registered, remove those that the collector has condemned, and add and remove
+those of traces. The console keeps nothing between requests, so each may reach another one.
 """
 
 from __future__ import annotations
@@ -212,11 +212,12 @@ class FileApi:
         """Return True if a file exists. If not, check that the caller may add it."""
         revision, group = await backend.db.revision(), parse_path(f"/{path}")
         await ArtifactScope(self._root, backend, revision).require(path, write=True)
-        if group is None or group.kind != "upload" or group.root != "/" or not group.inner:
+        is_upload = group is not None and (group.kind, group.root) == ("upload", "/") and bool(group.inner)
+        if not (is_upload or (group is None and _TRACE_FILE.match(path))):
             raise PermissionDenied(f"{path!r} is not in the directory of an upload. Nothing was stored")
         if (entry := await asyncio.to_thread(self._root.stat, path)) is not None and not entry.is_directory:
             return True
-        if any(await backend.db.fetch_prefixes(backend.keys.file_records_of(group.group), revision)):
+        if group and any(await backend.db.fetch_prefixes(backend.keys.file_records_of(group.group), revision)):
             raise AlreadyExists(f"{group.directory!r} belongs to an artifact already, and takes no further file")
         return False
 

@@ -1,12 +1,13 @@
 """The storage driver for an artifact root that this machine reaches through a console.
 
 It travels in ``storage_options``, under `sources.CONSOLE_OPTION`. A `Source` whose URI lies in the root then uses it in
-place of the local disk or of fsspec, so it has the methods of an fsspec file system that read and delete. Its paths
-begin with a slash, which is the root. `console_upload` writes.
+place of the local disk or of fsspec, so it has some methods of an fsspec file system. Its paths begin with a slash,
+which is the root. `console_upload` writes large files.
 """
 
 from __future__ import annotations
 
+import hashlib
 import io
 import os
 import time
@@ -101,6 +102,11 @@ class ConsoleFiles:
         if (info := self.info(path))["type"] != "file":
             raise NoData(f"{path[1:]!r} in {self.client.route.root} is a directory")
         return io.BufferedReader(_RangeReader(self, path, info["size"]), max(1, min(block_size, info["size"])))
+
+    def pipe_file(self, path: str, content: bytes) -> None:
+        """Write a small file, unless the same one is there."""
+        digest = f"sha256:{hashlib.sha256(content).hexdigest()}"
+        self.call("PUT", "content", path, {"digest": digest}, body=lambda: content)
 
     def rm_file(self, path: str) -> None:
         """Remove a file that the store has released, if it exists."""

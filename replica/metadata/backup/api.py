@@ -32,7 +32,7 @@ async def backup(
     A file that cannot be read stops nothing, so look at the result's ``problems``.
 
     Args:
-        artifacts: the artifact root; by default ``SYNOD_ARTIFACTS``, or a local directory.
+        artifacts: the artifact root; by default ``SYNOD_ARTIFACTS``, the recorded one, or a local directory.
         include: further directories or URLs. The files that artifacts name in them are saved too.
         verify: read the copies that the backup already has, and replace damaged ones.
         storage_options: passed to fsspec, for the backup and the root.

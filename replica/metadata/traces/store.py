@@ -47,14 +47,16 @@ async def open_traces(
     backend: Backend, artifacts: str | os.PathLike[str] | None = None, storage_options: Mapping[str, Any] | None = None
 ) -> TraceStore:
     """Return a store's traces, with their files in the roots that `find_roots` returns."""
-    return TraceStore(backend, await find_roots(backend.db, artifacts), storage_options)
+    _, options = await backend.db.artifact_root.locate(artifacts, storage_options, write=True)
+    return TraceStore(backend, await find_roots(backend.db, artifacts), options)
 
 
 async def find_roots(db: Database, artifacts: str | os.PathLike[str] | None = None) -> list[str]:
-    """Return where the files of traces may be: in ``artifacts``, the root last written to, and this process's."""
+    """Return where the files of traces may be: in ``artifacts``, the root last written to, and the defaults."""
     await db.open_nearby()
     (recorded,) = await db.fetch_nearby([db.keys.trace_root])
-    return list(filter(None, [os.fspath(artifacts or ""), recorded.value.decode() if recorded else "", root_uri(None)]))
+    last_used, default = recorded.value.decode() if recorded else "", (await db.artifact_root.locate()).root
+    return list(filter(None, [os.fspath(artifacts or ""), last_used, default, root_uri(None)]))
 
 
 class TraceStore:

@@ -19,7 +19,6 @@ from typing import NamedTuple
 from urllib.parse import unquote
 
 from replica.metadata.mlflow import MlflowStore
-from replica.metadata.storage.addresses import artifact_location
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.traces.store import open_traces
 from replica.metadata.transfer.databases import open_database
@@ -64,7 +63,7 @@ def read_mlflow(
 
     Args:
         place: ``postgresql[+DRIVER]://…``, ``sqlite:///FILE``, a file, a directory, or ``file:PATH``.
-        artifacts: this store's artifact root; by default ``SYNOD_ARTIFACTS``, or a local directory.
+        artifacts: this store's artifact root; by default ``SYNOD_ARTIFACTS``, or the recorded one.
         copy_artifacts: copy the files of runs and logged models into that root.
         proxied_from: where MLflow's server kept the files of ``mlflow-artifacts:`` URIs; by default the directory
             ``mlartifacts`` beside the store, or for PostgreSQL in the working directory.
@@ -98,7 +97,10 @@ async def import_mlflow(
             if missing := REQUIRED_TABLES.difference(tables.tables):
                 raise TransferFileError(f"{path}: not an MLflow database: there is no table {min(missing)!r}")
             await asyncio.to_thread(select_workspace, tables, source.workspace)
-            store = MlflowStore(metadata, source.artifacts or artifact_location())
+            locator = metadata.backend.db.artifact_root
+            if not (root := source.artifacts):
+                root = await locator.direct_root() if source.copy_artifacts else (await locator.locate()).root
+            store = MlflowStore(metadata, root)
             return await _import(ImportJob(store, tables, progress), source)
     except sqlite3.Error as error:
         if getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_FULL:

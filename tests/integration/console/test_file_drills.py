@@ -146,7 +146,7 @@ def test_2_gb_travel_in_bounded_memory_while_one_of_two_consoles_is_killed(tmp_p
             status = client.communicate()[0]
             assert client.returncode == 0
             peaks = peak_megabytes(status), peak_megabytes(Path(f"/proc/{survivor.pid}/status").read_text())
-            print(f"{step}: the client peaked at {peaks[0]} MB, the console at {peaks[1]} MB")
+            print(f"{step}: the client peaked at {peaks[0]} MB, the console at {peaks[1]} MB")  # noqa: T201
             assert max(peaks) < MEMORY_MEGABYTES_MAX
         with (directory / "downloaded" / "weights").open("rb") as file:
             assert hashlib.file_digest(file, "sha256").digest() == digest.digest()

@@ -9,7 +9,7 @@ import pickle
 import random
 import shutil
 import threading
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, nullcontext
 from urllib.parse import urlsplit
 
 import httpx
@@ -28,6 +28,7 @@ from replica.node.clients.access import hash_token
 from tests.integration.console.support import served
 from tests.support.nodes import free_addresses, shared_nodes
 from tests.support.s3 import BUCKET, s3_client, s3_server
+from tests.support.traces import export_request, span
 
 pytestmark = pytest.mark.heavy
 
@@ -407,6 +408,41 @@ def test_the_file_api_changes_no_file_and_keeps_callers_to_their_rights(site, mo
         assert status("GET", "", "", route="root") == 401
     assert site.stored() == ["net"]
     assert site.download("kept").read_bytes() == b"weights"
+
+
+def test_progress_counts_each_byte_once_when_an_upload_fails_over(site, monkeypatch):
+    first, second = site.console()[0], site.console()[0]
+    site.record(first, second)
+    request, reports = HttpConnections.request, []
+
+    def interrupted(self, method, url, headers, body=None, *more):
+        if method == "PUT" and url.startswith(first):
+            next(body), next(body), next(body)
+            raise ConnectionResetError
+        return request(self, method, url, headers, body, *more)
+
+    monkeypatch.setattr(HttpConnections, "request", interrupted)
+    bar = nullcontext(lambda *report: reports.append(report))
+    monkeypatch.setattr("replica.metadata.tracking.files.progress_bar", lambda _label: bar)
+    with site.run() as run:
+        assert run.log_artifact(bytes(4 << 20), "large")
+    assert reports == [(done << 20, 4 << 20) for done in range(5)]
+
+
+def test_traces_are_exported_and_imported_through_the_console(site):
+    url, _ = site.console()
+    site.record(url)
+    with httpx.Client(base_url=url, headers={"Authorization": "Bearer writer"}, trust_env=False, timeout=60) as client:
+        experiment = client.post("/api/2.0/mlflow/experiments/create", json={"name": "e"}).json()["experiment_id"]
+        spans = export_request(span("1" * 32))
+        client.post("/v1/traces", json=spans, headers={"x-mlflow-experiment-id": experiment}).raise_for_status()
+    site.cli("export", site.directory / "export.jsonl")
+    assert site.count("GET", "content") == 1
+    site.prefix = next(PREFIXES)
+    site.record(site.console()[0])
+    site.cli("import", site.directory / "export.jsonl")
+    assert site.count("PUT", "content") == 1
+    assert site.metadata().check_files().files == 1
 
 
 @pytest.mark.peers
