@@ -9,6 +9,7 @@ from replica.metadata.assets.aliases import AliasStore
 from replica.metadata.assets.models import ModelStore
 from replica.metadata.assets.promotion_log import PromotionLog
 from replica.metadata.assets.promotions import PromotionStore
+from replica.metadata.assets.protection import VersionProtection
 from replica.metadata.assets.references import Resolver
 from replica.metadata.assets.renaming import AssetRenamer
 from replica.metadata.assets.versions import AssetStore
@@ -56,6 +57,7 @@ class Backend:
             log=log,
         )
         self.promotions = PromotionStore(db, log, self.assets, self.aliases, self.models)
+        self.protection = VersionProtection(db, self.types)
         self.chunks = ChunkStore(db)
         self.summaries = SummaryStore(db, self.chunks.summarized_revision)
         self.series = SeriesReader(db, self.summaries.tails, self.chunks)

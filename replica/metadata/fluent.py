@@ -15,7 +15,7 @@ from replica.client.port import scheme_of
 from replica.metadata.arguments import as_text, path_to_text, run_id_of
 from replica.metadata.assets.promotions import PROMOTIONS_MAX
 from replica.metadata.backend import Backend
-from replica.metadata.errors import InvalidValue, NotFound, RunLost
+from replica.metadata.errors import InvalidValue, RunLost
 from replica.metadata.lifecycle.attempts import KEY_TAG, external_id_for
 from replica.metadata.lifecycle.records import Attempt, Begin
 from replica.metadata.metrics.points import validate_step
@@ -37,6 +37,7 @@ from replica.metadata.tracking.settings import LOCAL_URL, local_store, logger
 from replica.metadata.tracking.shutdown import survive_exit
 from replica.metadata.tracking.starter import RunSpec
 from replica.metadata.tracking.system_metrics import SystemMonitor
+from replica.metadata.tracking.tree_downloads import TreeSelection, TreeSelector
 from replica.metadata.tracking.uncaught import LAST_STATEMENT
 from replica.metadata.tracking.worker import Participant
 from replica.passwords import environment_token
@@ -244,7 +245,7 @@ def download(
 
     Args:
         ref: ``"classifier@production"``, ``"classifier@2"``, ``"classifier"`` (the latest), an artifact; or a run.
-        name: with a run, the name under which it logged the file.
+        name: with a run, a file or directory that either API logged, or one inside it; ``"."`` for all.
         endpoints: as for `connect`; for a run from `start_run`, by default the run's own store and prefix.
         target: the directory that receives it; by default one in the cache.
 
@@ -257,12 +258,9 @@ def download(
             header = ref._started._role.header
             endpoints, prefix = header.url, header.prefix
         ref = ref.id or ref.execution  # the latter explains that the run is not in the store yet
-
-    def find(store: Store) -> tuple[Artifact, Mapping[str, Any] | None]:
-        metadata = Metadata(store, prefix=prefix)
-        return find_artifact(metadata, ref, name), reading_options(metadata, storage_options)
-
-    artifact, options = _with_connection(endpoints, find)
+    artifact, options = _with_connection(
+        endpoints, lambda store: find_files(Metadata(store, prefix=prefix), ref, name, storage_options)
+    )
     return fetch_files(artifact, target, options)
 
 
@@ -326,22 +324,20 @@ def watch_promotions(
         yield from moves
 
 
-def reading_options(metadata: Metadata, given: Mapping[str, Any] | None) -> Mapping[str, Any] | None:
-    """Return storage options that also reach the store's artifact root, if need be through a console."""
-    access = metadata.store.call(lambda store: metadata._inner(store).backend.db.artifact_root.locate(None, given))
-    return access.options
-
-
-def find_artifact(metadata: Metadata, ref: str | Ref, name: str | None) -> Artifact:
-    """Return the artifact that the arguments of `download` refer to. Raises `NotFound`."""
+def find_files(
+    metadata: Metadata, ref: str | Ref, name: str | None, storage_options: Mapping[str, Any] | None
+) -> tuple[Artifact | TreeSelection, Mapping[str, Any] | None]:
+    """Return the files that the arguments of `download` refer to, and options that reach them. Raises `NotFound`."""
     revision = metadata.revision()
     found = metadata.lookup(ref, at=revision) if isinstance(ref, str) else metadata.get(ref, at=revision)
-    if isinstance(found, Artifact):
-        if name is not None:
-            raise InvalidValue(f"{found.label} is downloaded whole; a name chooses among the files of a run")
-        return found
-    files = metadata.files(found, at=revision)
-    if name is None or name not in files:
-        known = ", ".join(list(files)[:20]) or "none"
-        raise NotFound(f"{found.label} has no file called {name!r} (available: {known})")
-    return files[name]
+    if isinstance(found, Artifact) and name is not None:
+        raise InvalidValue(f"{found.label} is downloaded whole; a name chooses among the files of a run")
+
+    async def select(store: AsyncStore) -> tuple[Artifact | TreeSelection, Mapping[str, Any] | None]:
+        inner = metadata._inner(store)
+        root, options = await inner.backend.db.artifact_root.locate(None, storage_options)
+        selector = TreeSelector(inner, revision, root, options)
+        files = selector.of_artifact(found) if isinstance(found, Artifact) else selector.of_run(found, name)
+        return await files, options
+
+    return metadata.store.call(select)

@@ -12,6 +12,7 @@ from replica.metadata.assets.contents import ContentStore
 from replica.metadata.assets.models import ModelStore
 from replica.metadata.assets.promotion_watch import PromotionWatch
 from replica.metadata.assets.promotions import PromotionStore
+from replica.metadata.assets.protection import VersionProtection
 from replica.metadata.assets.references import Resolver
 from replica.metadata.assets.versions import AssetStore
 from replica.metadata.backend import Backend
@@ -140,6 +141,7 @@ class AsyncMetadata:
     unarchive = delegate("backend.assets", AssetStore.unarchive)
     alias = delegate("backend.aliases", AliasStore.alias)
     aliases = delegate("backend.aliases", AliasStore.aliases)
+    protect_versions = delegate("backend.protection", VersionProtection.protect_versions)
     set_stage = delegate("backend.models", ModelStore.set_stage)
     promotions = delegate("backend.promotions", PromotionStore.promotions)
     rollback = delegate("backend.promotions", PromotionStore.rollback)

@@ -123,6 +123,7 @@ class Metadata:
     purge = _blocking(AsyncMetadata.purge)
     alias = _blocking(AsyncMetadata.alias)
     aliases = _blocking(AsyncMetadata.aliases)
+    protect_versions = _blocking(AsyncMetadata.protect_versions)
     set_stage = _blocking(AsyncMetadata.set_stage)
     promotions = _blocking(AsyncMetadata.promotions)
     rollback = _blocking(AsyncMetadata.rollback)

@@ -13,7 +13,6 @@ from pathlib import Path
 import click
 
 from tests.model import clusters
-from tests.model.known_faults import KNOWN_FAULTS
 from tests.model.machine import Search
 from tests.model.planted import PLANTED
 from tests.model.rules import RULES
@@ -25,13 +24,12 @@ from tests.model.rules import RULES
 @click.option("--thorough", is_flag=True, help="Read through all entry points after each step, not through one.")
 @click.option("--replicas", is_flag=True, help="Use three replica processes, with lag and kills.")
 @click.option("--shrink/--no-shrink", default=True, help="Shorten a failure's steps, for up to five minutes.")
-@click.option("--provoke", multiple=True, type=click.Choice(list(KNOWN_FAULTS)), help="Do not avoid this known fault.")
 @click.option(
     "--rule", "only", multiple=True, type=click.Choice([rule.function.__name__ for rule in RULES]), metavar="NAME",
     help="Choose only among the named rules.",
 )  # fmt: skip
 @click.option("--plant", type=click.Choice(list(PLANTED)), help="Plant this bug first.")
-def main(*, only, plant, steps, seed, thorough, replicas, shrink, provoke):
+def main(*, only, plant, steps, seed, thorough, replicas, shrink):
     seed = secrets.randbelow(10**9) if seed is None else seed
     click.echo(f"seed {seed}")
     logging.disable(logging.WARNING)
@@ -43,7 +41,7 @@ def main(*, only, plant, steps, seed, thorough, replicas, shrink, provoke):
         else clusters.in_process(Path(directory)) as cluster,
         PLANTED[plant].patch() if plant else contextlib.nullcontext(),
     ):
-        search = Search(cluster, avoided=KNOWN_FAULTS.keys() - provoke, thorough=thorough, only=only)
+        search = Search(cluster, thorough=thorough, only=only)
         try:
             search.run(seed, steps, shrink=shrink)
         except Exception:  # noqa: BLE001 - its notes hold the steps

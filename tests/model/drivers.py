@@ -1,5 +1,6 @@
 """Thin clients of the four entry points. Each adds the names of its calls to a set, as the guard spells them."""
 
+import asyncio
 import contextlib
 import json
 import re
@@ -69,12 +70,7 @@ class Console:
         self._run(self._stack.aclose())
 
     def request(self, method, path, **arguments):
-        response = self._run(self._http.request(method, path, **arguments))
-        if response.status_code >= 400:
-            blames_request = response.status_code in {400, 404, 409} or "INVALID_STATE" in response.text
-            problem = f"{method} {path} answers {response.status_code}: {response.text[-1500:]}"
-            raise (Rejected if blames_request else AssertionError)(problem)
-        return response
+        return _raise_for_status(self._run(self._http.request(method, path, **arguments)))
 
     def page(self, path, /, **query):
         return self.request("GET", path, params=query)
@@ -100,7 +96,27 @@ class Console:
         self._calls.add(f"{method} artifacts/{{path}}")
         return self.request(method, ARTIFACTS + uri.removeprefix("mlflow-artifacts:/"), content=content).content
 
+    def upload_at_once(self, uri, contents):
+        """Upload to one URI concurrently, as the ranks of a job do."""
+        self._calls.add("PUT artifacts/{path}")
+        path = ARTIFACTS + uri.removeprefix("mlflow-artifacts:/")
+
+        async def upload_all():
+            return await asyncio.gather(*(self._http.put(path, content=content) for content in contents))
+
+        for response in self._run(upload_all()):
+            _raise_for_status(response)
+
     def upload(self, run_id, name, content):
         """Upload a file as MLflow's web UI does."""
         self._calls.add("POST upload-artifact")
         self.request("POST", MLFLOW + "upload-artifact", params={"run_uuid": run_id, "path": name}, content=content)
+
+
+def _raise_for_status(response):
+    if response.status_code >= 400:
+        blames_request = response.status_code in {400, 404, 409} or "INVALID_STATE" in response.text
+        request = response.request
+        problem = f"{request.method} {request.url.path} answers {response.status_code}: {response.text[-1500:]}"
+        raise (Rejected if blames_request else AssertionError)(problem)
+    return response

@@ -40,7 +40,7 @@ class Checker:
         """Check the world after a step whose arguments were the ``named`` records."""
         self._world.learn_ids()
         before, self._facts = self._facts, facts_of(self._world.model)
-        self._check_stored_bytes()
+        self.check_stored_bytes()
         changed = [subject for subject in before | self._facts if before.get(subject) != self._facts.get(subject)]
         for subject in changed or [subject for subject in self._facts if subject[1] in named and subject[0] != "file"]:
             self._check(subject)
@@ -103,7 +103,7 @@ class Checker:
             f"  subject:  {subject}\n  reported: {reported}\n  model:    {expected}"
         )
 
-    def _check_stored_bytes(self):
+    def check_stored_bytes(self):
         """Read each version's file itself: a download may come from a cache."""
         for version in self._world.model.versions:
             if version.state != PURGED and not version.is_prompt:

@@ -10,7 +10,6 @@ from hypothesis import strategies as st
 
 from tests.model import internals
 from tests.model.invariants import Checker
-from tests.model.known_faults import KNOWN_FAULTS
 from tests.model.promotions import record_moves
 from tests.model.rules import RULES
 from tests.model.rules.declaration import Pick
@@ -27,18 +26,19 @@ class Search:
     """A random search on a cluster. It counts the steps that it has executed, by rule and by call.
 
     Args:
-        avoided: names of `KNOWN_FAULTS`.
         thorough: see `Checker`.
         only: the names of the rules to choose from; by default all.
     """
 
-    def __init__(self, cluster, *, avoided=frozenset(KNOWN_FAULTS), thorough=False, only=()):
-        self.cluster, self.avoided, self.thorough = cluster, avoided, thorough
+    def __init__(self, cluster, *, thorough=False, only=()):
+        self.cluster, self.thorough = cluster, thorough
         self.rules, self.calls = collections.Counter(), collections.Counter()
         self.steps_to_failure = None
         rules = [rule for rule in RULES if not only or rule.function.__name__ in only]
         methods = {name: method for rule in rules for name, method in _methods(rule)}
         methods["first_training"] = stateful.initialize(**train.arguments)(_method(train, "first_training"))
+        if not only:
+            methods["other_team"] = stateful.rule(shared=st.booleans(), **train.arguments)(_other_team())
         self.machine = type("Machine", (_Machine,), {"search": self, **methods})
 
     @property
@@ -72,8 +72,16 @@ class _Machine(stateful.RuleBasedStateMachine):
 
     def __init__(self):
         super().__init__()
-        self.world = World(self.search.cluster, self.search.avoided)
+        self.world = World(self.search.cluster)
         self.checker = Checker(self.world, thorough=self.search.thorough)
+        self.idle = None
+        """The world and the checker of the other team in the same artifact root, once there is one."""
+
+    def switch_team(self, *, shared):
+        if self.idle is None:
+            world = World(self.search.cluster, self.world, shared=shared)
+            self.idle = world, Checker(world, thorough=self.search.thorough)
+        self.idle, (self.world, self.checker) = (self.world, self.checker), self.idle
 
     def execute(self, rule, arguments):
         world, search, named = self.world, self.search, []
@@ -92,21 +100,34 @@ class _Machine(stateful.RuleBasedStateMachine):
                 assert declared <= world.calls, f"the rule has not called {declared}"
             record_moves(world.model)
             self.checker.after_step(named)
+        if self.idle is not None:
+            self.idle[1].check_stored_bytes()
 
     def teardown(self):
-        failure = sys.exception()
-        with self.world.active():
-            try:
-                if failure is None:
-                    self.checker.check_everything()
-            except Exception as error:
-                failure = error
-                raise
-            finally:
-                if isinstance(failure, Exception) and self.search.steps_to_failure is None:
-                    self.search.steps_to_failure = self.search.steps
-                self.checker.close()
-                self.world.close()
+        failure, teams = sys.exception(), [(self.world, self.checker), *filter(None, [self.idle])]
+        try:
+            for world, checker in teams if failure is None else ():
+                with world.active():
+                    checker.check_everything()
+        except Exception as error:
+            failure = error
+            raise
+        finally:
+            if isinstance(failure, Exception) and self.search.steps_to_failure is None:
+                self.search.steps_to_failure = self.search.steps
+            for world, checker in teams:
+                with world.active():
+                    checker.close()
+                    world.close()
+
+
+def _other_team():
+    def other_team(self, *, shared, **arguments):
+        """Continue with a training of the other team, whose ids, keys and names collide with this one's."""
+        self.switch_team(shared=shared)
+        self.execute(train, arguments)
+
+    return other_team
 
 
 def _method(rule, name):

@@ -7,7 +7,8 @@ from tests.model.records import ARCHIVED, PUBLISHED, PURGED, RUNNING, Experiment
 
 
 class Model:
-    def __init__(self):
+    def __init__(self, team=b""):
+        self._team = team
         self.experiments = []
         self.runs = []
         self.models = {}
@@ -17,7 +18,7 @@ class Model:
         """The attempts whose process is alive."""
         self.spools = []
         """The attempts that have left a spool behind, oldest first."""
-        self.deleted_runs = []
+        self.protects_versions = False
         self._clock = itertools.count(1)
 
     def tick(self):
@@ -25,7 +26,7 @@ class Model:
 
     def new_content(self):
         """Return bytes that no other file has."""
-        return b"content %d" % self.tick()
+        return b"content %d%s" % (self.tick(), self._team)
 
     # ------------------------------------------------------------------------------------------- experiments and runs
 
@@ -58,6 +59,13 @@ class Model:
         """Add a file from MLflow's client, which overwrites its earlier upload of that name."""
         run.files = [file for file in run.files if not (file.uploaded and file.name == name)]
         run.files.append(File(name, content, self.next_order(run), uploaded=True))
+        for version in self.versions_from(run, name):
+            version.content = content
+
+    def versions_from(self, run, name):
+        """Return the versions whose file an upload to a run replaces."""
+        source = run, name.removesuffix("/weights")
+        return [version for version in self.versions if version.source == source and version.state != PURGED]
 
     def add_version(self, name, content, run=None, **fields):
         registered = self.models.setdefault(name, RegisteredModel(name))
@@ -102,7 +110,6 @@ class Model:
 
     def delete_runs(self, runs, keep):
         self.runs = [run for run in self.runs if run not in runs]
-        self.deleted_runs += runs
         for run in runs:
             for version in run.versions:
                 if keep != "models" and not self.is_used(version):

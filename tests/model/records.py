@@ -25,6 +25,12 @@ class File:
     """When its attempt started, and when it was logged."""
     uploaded: bool = False
     """It came through MLflow's artifact proxy."""
+    is_directory: bool = False
+    """It is a directory with the file ``weights``."""
+
+    @property
+    def path(self):
+        return f"{self.name}/weights" if self.is_directory else self.name
 
 
 @dataclass(eq=False)
@@ -46,6 +52,8 @@ class Version:
     """The experiment of the logged model that it was registered from."""
     in_root: bool = True
     """Its file lies in the artifact root, so the console serves it."""
+    source: tuple[Run, str] | None = field(default=None, repr=False)
+    """The run and the directory in it from which it was registered."""
 
     @property
     def ref(self):
@@ -158,7 +166,7 @@ class Run:
 
     def last_files(self):
         """Return the last file of each name."""
-        return {file.name: file for file in sorted(self.files, key=lambda file: file.order)}
+        return {file.path: file for file in sorted(self.files, key=lambda file: file.order)}
 
 
 def set_tag(target, name, value):

@@ -20,26 +20,28 @@ class World:
 
     Args:
         cluster: see `tests.model.clusters`.
-        avoided: the names of the `known_faults` that rules must not provoke.
+        beside: the world of another team, whose artifact root this one uses.
+        shared: its console knows that.
     """
 
-    def __init__(self, cluster, avoided=frozenset()):
+    def __init__(self, cluster, beside=None, *, shared=False):
         name = uuid.uuid4().hex[:12]
-        self.cluster, self.avoided = cluster, avoided
+        self.cluster = cluster
         self.prefix, self.directory = f"{name}/", cluster.directory / name
         self.address = {"endpoints": cluster.endpoints, "prefix": self.prefix}
-        self.model = Model()
+        self.model = Model(b" of the second team" if beside else b"")
         self.calls = set()
         """The calls that were made since this was last cleared."""
         self.handles = {}
         """The `SyncRun` of each attempt whose process is alive."""
         self._paths = itertools.count()
-        self.artifacts = self.directory / "artifacts"
-        self.artifacts.mkdir(parents=True)
+        self.artifacts = beside.artifacts if beside else self.directory / "artifacts"
+        for directory in (self.directory, self.artifacts):
+            directory.mkdir(parents=True, exist_ok=True)
         self.synod = Recording(synod, "synod", self.calls)
         self.md = Recording(synod.Metadata(cluster.store, prefix=self.prefix), "Metadata", self.calls)
         self.cli = CommandLine(cluster.endpoints, self.prefix, TIMEOUT_S, self.calls)
-        settings = Settings(**self.address, artifacts=str(self.artifacts), timeout_s=TIMEOUT_S)
+        settings = Settings(**self.address, artifacts=str(self.artifacts), shared_artifacts=shared, timeout_s=TIMEOUT_S)
         self.console = Console(cluster, settings, self.calls)
         self.mlflow, self.form = self.console.mlflow, self.console.form
 

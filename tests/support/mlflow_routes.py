@@ -71,14 +71,14 @@ READS = {
     "GET model-versions/get": Sample(1, 7, VERSION),
     "GET model-versions/search": Sample(1, 10, {"filter": "name = '$name'", "order_by": "version_number"}),
     "GET model-versions/get-download-uri": Sample(1, 5, VERSION),
-    "GET artifacts/list": Sample(1, 14, RUN),
-    "GET /get-artifact": Sample(1, 7, RUN | {"path": "old.txt"}),
-    "GET get-artifact": Sample(1, 7, RUN | {"path": "old.txt"}),
+    "GET artifacts/list": Sample(1, 15, RUN),
+    "GET /get-artifact": Sample(1, 15, RUN | {"path": "old.txt"}),
+    "GET get-artifact": Sample(1, 15, RUN | {"path": "old.txt"}),
     "GET logged-models/{model_id}/artifacts/files": Sample(1, 7, LOGGED | {"artifact_file_path": "MLmodel"}),
     "GET /model-versions/get-artifact": Sample(1, 7, VERSION | {"path": "MLmodel"}),
     "POST /graphql": Sample(1, 10, {"query": '{ mlflowGetRun(input: {runId: "$run"}) { run { info { runName } } } }'}),
-    f"GET {FILES}": Sample(1, 9, {"path": DIRECTORY}),
-    f"GET {FILE}": Sample(1, 2, {"path": f"{DIRECTORY}/old.txt"}),
+    f"GET {FILES}": Sample(1, 10, {"path": DIRECTORY}),
+    f"GET {FILE}": Sample(1, 10, {"path": f"{DIRECTORY}/old.txt"}),
     f"GET {NATIVE}root": Sample(1, 1, {}),
     f"GET {NATIVE}status": Sample(1, 1, {"path": f"{DIRECTORY}/old.txt"}),
     f"GET {NATIVE}content": Sample(1, 1, {"path": f"{DIRECTORY}/old.txt"}),
@@ -137,7 +137,7 @@ WRITES = {
     "DELETE registered-models/delete-tag": Sample(1, 8, MODEL | TAG),
     "POST registered-models/alias": Sample(1, 8, VERSION | {"alias": "best"}),
     "DELETE registered-models/alias": Sample(1, 6, MODEL | {"alias": "best"}),
-    "POST model-versions/create": Sample(1, 15, MODEL | RUN | LOGGED | {"source": "models:/$logged"}),
+    "POST model-versions/create": Sample(1, 17, MODEL | RUN | LOGGED | {"source": "models:/$logged"}),
     "PATCH model-versions/update": Sample(1, 14, VERSION | {"description": "new"}),
     "POST model-versions/transition-stage": Sample(
         1, 24, VERSION | {"stage": "Staging", "archive_existing_versions": True}
@@ -145,7 +145,7 @@ WRITES = {
     "DELETE model-versions/delete": Sample(1, 15, VERSION),
     "POST model-versions/set-tag": Sample(1, 8, VERSION | TAG),
     "DELETE model-versions/delete-tag": Sample(1, 8, VERSION | TAG),
-    "POST upload-artifact": Sample(3, 18, RUN | {"path": "posted.txt"}),
+    "POST upload-artifact": Sample(3, 26, RUN | {"path": "posted.txt"}),
     "POST /v1/traces": Sample(1, 6, export_request(span("$trace", 2))),
     f"POST {V3}traces": Sample(1, 6, summary("tr-$trace", "$experiment", state="ERROR")),
     "POST traces": Sample(1, 6, EXPERIMENT),
@@ -163,8 +163,8 @@ WRITES = {
     f"DELETE {ASSESSMENT}": Sample(1, 6, ASSESSED),
     f"PUT {NATIVE}content": Sample(1, 4, {"path": f"{STORE}/1/f-$run/empty", "digest": EMPTY}),
     f"DELETE {NATIVE}content": Sample(1, 1, {"path": f"{STORE}/traces/missing"}),
-    f"PUT {FILE}": Sample(2, 13, {"path": f"{DIRECTORY}/new.txt"}),
-    f"DELETE {FILE}": Sample(4, 33, {"path": f"{DIRECTORY}/old.txt"}),
+    f"PUT {FILE}": Sample(2, 20, {"path": f"{DIRECTORY}/new.txt"}),
+    f"DELETE {FILE}": Sample(4, 38, {"path": f"{DIRECTORY}/old.txt"}),
 }
 
 SAMPLES = READS | WRITES

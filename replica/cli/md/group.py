@@ -24,7 +24,7 @@ from replica.cli.md.common import (
 )
 from replica.cli.md.import_export import export_command, import_command
 from replica.cli.md.maintenance import backup, check, relocate, restore, upgrade
-from replica.cli.md.promotions import promotions, rollback, stage
+from replica.cli.md.promotions import promotions, protect, rollback, stage
 from replica.cli.md.runs import metrics, runs
 from replica.cli.md.space import delete, gc, prune, purge, usage
 from replica.cli.md.tracking import cancel, download, sync, takeover
@@ -318,6 +318,7 @@ for command in (
     tag,
     alias,
     stage,
+    protect,
     promotions,
     rollback,
     publish,

@@ -46,6 +46,17 @@ def stage(*, ref: str, name: str, archive_others: bool, as_json: bool, **connect
 
 
 @click.command(epilog=EXIT_STATUS_HELP)
+@click.argument("setting", metavar="[on|off]", type=click.Choice(["on", "off"]), required=False)
+@store_options
+def protect(*, setting: str | None, as_json: bool, **connection: Any) -> None:
+    """Refuse uploads and deletions that would change the files of a version; or print whether they are refused."""
+    with open_metadata(as_json=as_json, **connection) as metadata:
+        protected = metadata.protect_versions(None if setting is None else setting == "on")
+    text = "the files of versions are protected" if protected else "an upload into a version's source changes it"
+    click.echo(json_text({"protected": protected}) if as_json else text)
+
+
+@click.command(epilog=EXIT_STATUS_HELP)
 @click.argument("name")
 @stage_option
 @limit_option

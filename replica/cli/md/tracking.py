@@ -155,14 +155,14 @@ def cancel(*, ref: str, as_json: bool, **connection: Any) -> None:
 @click.option("--to", "target", type=click.Path(file_okay=False), metavar="DIRECTORY", help="By default, the cache.")
 @store_options
 def download(*, ref: str, name: str | None, target: str | None, as_json: bool, **connection: Any) -> None:
-    """Download a model or data set (classifier@production), or the file NAME of a run, and print its path."""
+    """Download a model or data set (classifier@production), or a run's file or directory NAME, and print its path."""
     from replica.datasets.content import ContentError
-    from replica.metadata.fluent import find_artifact, reading_options
+    from replica.metadata.fluent import find_files
     from replica.metadata.tracking.files import fetch_files
 
-    with open_metadata(as_json=as_json, **connection) as metadata:
-        artifact, options = find_artifact(metadata, ref, name), reading_options(metadata, None)
     try:
+        with open_metadata(as_json=as_json, **connection) as metadata:
+            artifact, options = find_files(metadata, ref, name, None)
         path = fetch_files(artifact, target, options)
     except ContentError as error:
         fail(error, FAILED)

@@ -24,11 +24,7 @@ from replica.metadata.identifiers import MODEL_PREFIX, padded_native_id
 from replica.metadata.lifecycle.experiments import read_artifact_uri
 from replica.metadata.model import LOGGED_MODEL_TYPE, Artifact, Execution
 from replica.metadata.storage.file_paths import STORES, parse_path, prefix_tag
-
-
-def confined_directory(prefix: str) -> str:
-    """Return the directory for the runs and models that a confined caller creates through MLflow's API."""
-    return f"{STORES}/{prefix_tag(prefix)}mlflow/"
+from replica.metadata.storage.file_paths import confined_directory as confined_directory  # noqa: PLC0414
 
 
 async def removable_locations(root: ArtifactRoot, prefix: str) -> Callable[[str], bool]:
@@ -48,11 +44,19 @@ class ArtifactScope:
 
     async def require(self, path: str, *, write: bool = False) -> None:
         """Raise `PermissionDenied` unless the caller may read, or write, everything at and below a path."""
+        if not await self.allows(path, write=write):
+            verb, subject = "write" if write else "read", (await request_rights()).subject
+            raise PermissionDenied(f"{path or '/'!r} is not among the artifacts that {subject} may {verb}")
+
+    async def allows(self, path: str, *, write: bool = False) -> bool:
+        """Return True if the caller may read, or write, everything at and below a path."""
         rights, first = await request_rights(), self._prefix.encode()
         keys = rights.writable if write else rights.readable
-        if keys != ALL_KEYS and not (keys.covers(first, prefix_end(first)) and await self._owns(path, write=write)):
-            verb = "write" if write else "read"
-            raise PermissionDenied(f"{path or '/'!r} is not among the artifacts that {rights.subject} may {verb}")
+        return keys == ALL_KEYS or (keys.covers(first, prefix_end(first)) and await self._owns(path, write=write))
+
+    def is_hidden_from_team(self, path: str) -> bool:
+        """Return True if the root is shared, and only administrators can reach a path."""
+        return self._root.shared and not path.startswith(self._own)
 
     async def confine(self, tree: FileTree) -> FileTree:
         """Return a tree without the locations that the caller may not read."""

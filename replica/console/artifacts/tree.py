@@ -1,57 +1,66 @@
 """The files of a run or an artifact as one directory tree.
 
-MLflow's client uploads into the run's artifact directory. `Run.log_artifact` stores each file or directory under its
-digest instead, and the tree mounts it at its logged name. Only what lies inside the artifact root is part of a tree:
-an artifact's URI is text that any writer can set.
+The run's artifact directory is the lowest layer, and each logged file or directory is mounted at its name, by the rule
+of `replica.metadata.assets.file_tree`. Only what lies inside the artifact root is part of a tree: an artifact's URI is
+text that any writer can set.
 """
 
 from __future__ import annotations
 
 import asyncio
 import copy
-from collections.abc import Mapping, Sequence
-from typing import NamedTuple
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
 
 from replica.client import KeyValue
 from replica.console.artifacts.root import ArtifactRoot, Entry, check_path, join
+from replica.kv.operations import prefix_end
 from replica.metadata import Artifact
+from replica.metadata.assets.file_tree import LOWEST, Layer, is_within, overlap, relative_name, to_layer, visible_layers
 from replica.metadata.backend import Backend
+from replica.metadata.lifecycle.run_directories import RunDirectory
 from replica.metadata.model import FILE_TYPE
+from replica.metadata.storage.file_paths import enclosing_paths
 from replica.metadata.storage.keys import EdgeCode, trailing_id, type_range
-from replica.metadata.storage.listing_cache import ListingCache, written_objects
+from replica.metadata.storage.listing_cache import ListingCache, written_keys, written_objects
+
+PLAIN_RUNS_MAX: Final = 1000
 
 
 class Mount(NamedTuple):
-    """A logged file or directory. Of several with one name, the greatest hides the others."""
+    """A logged file or directory."""
 
-    name: str
-    created: tuple[int, int]
-    """The time and the revision."""
-    uri: str
+    layer: Layer
     path: str | None
     """In the artifact root; None if it lies outside."""
 
 
 class FileTree:
-    """A directory of the artifact root, with logged files mounted into it. `entries` and `locate` block.
+    """A directory of the artifact root, with logged files mounted into it. The methods that read files block.
 
     Args:
         root: the artifact root.
-        directory_uri: the run's artifact URI; empty if there is none.
-        files: the logged files and directories, by name.
+        directory_uri: the lowest layer; empty if there is none.
+        files: the logged files and directories.
     """
 
-    def __init__(self, root: ArtifactRoot, directory_uri: str, files: Mapping[str, Mount]) -> None:
+    def __init__(self, root: ArtifactRoot, directory_uri: str, files: Sequence[Mount] = ()) -> None:
         self.root = root
-        self._directory = root.path_of(directory_uri) if directory_uri else None
-        self._mounts: dict[str, str] = {}
-        self.outside: list[str] = [directory_uri] if directory_uri and self._directory is None else []
+        self.directory = root.path_of(directory_uri) if directory_uri else None
+        paths = dict(files)
+        self.logged = [Mount(layer, paths[layer]) for layer in visible_layers(paths)]
+        """The visible ones, the latest first."""
+        self.outside = [directory_uri] if directory_uri and self.directory is None else []
         """The URIs that the tree leaves out, because they are not inside the root."""
-        for name, file in files.items():
-            if (path := file.path) is None:
-                self.outside.append(file.uri)
-            elif self._directory is None or path != join(self._directory, name):
-                self._mounts[name] = path
+        self.outside += [layer.uri for layer, path in self.logged if path is None and layer.uri]
+        self._elsewhere = {layer.name for layer, path in self.logged if path is None and layer.uri}
+        # A file in the directory needs a mount only to lie on top of another one.
+        moved = {layer.name for layer, path in self.logged if path is not None and not self.is_in_place(layer, path)}
+        self._mounts = {
+            layer.name: (layer, path)
+            for layer, path in self.logged
+            if path is not None and moved and not moved.isdisjoint(enclosing_paths(layer.name))
+        }
 
     @classmethod
     def of_artifact(cls, root: ArtifactRoot, artifact: Artifact) -> FileTree:
@@ -59,12 +68,25 @@ class FileTree:
         path = root.path_of(artifact.uri)
         entry = None if path is None else root.stat(path)
         if entry is None or entry.is_directory:
-            return cls(root, artifact.uri, {})
-        return cls(root, "", {entry.name: _to_mount(root, artifact)})
+            return cls(root, artifact.uri)
+        return cls(root, "", [Mount(Layer(entry.name, (0, 0), artifact.uri.removesuffix("/")), path)])
+
+    @property
+    def is_plain(self) -> bool:
+        """True if the tree is just its directory."""
+        return self.directory is not None and not (self._mounts or self._elsewhere)
+
+    def is_in_place(self, layer: Layer, path: str | None) -> bool:
+        """Return True if a logged file lies at its name in the directory."""
+        return self.directory is not None and path == join(self.directory, layer.name)
+
+    def logged_at(self, path: str) -> list[Mount]:
+        """Return the logged files that are, hold or lie below a path."""
+        return [mount for mount in self.logged if mount.layer.uri and overlap(mount.layer.name, path)]
 
     def locations(self) -> list[str]:
         """Return the paths in the root that the tree consists of."""
-        return [*self._mounts.values(), *(() if self._directory is None else [self._directory])]
+        return [*(path for _, path in self._mounts.values()), *(() if self.directory is None else [self.directory])]
 
     def without(self, locations: set[str]) -> FileTree:
         """Return a copy that treats some of its `locations` as outside the root."""
@@ -73,40 +95,73 @@ class FileTree:
         return tree
 
     def _leave_out(self, locations: set[str]) -> None:
-        self._mounts = {name: path for name, path in self._mounts.items() if path not in locations}
-        self._directory = None if self._directory in locations else self._directory
+        self._mounts = {name: mount for name, mount in self._mounts.items() if mount[1] not in locations}
+        self.directory = None if self.directory in locations else self.directory
         self.outside = [*self.outside, *map(self.root.uri_of, sorted(locations))]
 
-    def entries(self, path: str = "") -> list[Entry]:
-        """List a directory of the tree, by name; empty if it is a file or missing."""
+    def entries(self, path: str = "", is_deleted: Callable[[str], bool] = lambda _: False) -> list[Entry]:
+        """List a directory of the tree, by name; empty if it is a file or missing.
+
+        ``is_deleted`` tests the names in the lowest layer.
+        """
         path = check_path(path)
         entries: dict[str, Entry] = {}
-        prefix = f"{path}/" if path else ""
-        for name, target in self._mounts.items():
-            if name.startswith(prefix):
-                child, nested, _ = name.removeprefix(prefix).partition("/")
-                if (entry := Entry(child, None) if nested else self.root.stat(target)) is not None:
-                    entries[child] = Entry(child, entry.size)
-        for candidate in reversed(self._candidates(path)):
-            entries.update((entry.name, entry) for entry in self.root.entries(candidate))
-        return [entries[name] for name in sorted(entries)]
+        for order, entry in sorted(self._layered_entries(path), key=lambda pair: pair[0]):
+            if order != LOWEST or not is_deleted(entry.name):
+                entries[entry.name] = entry
+        visible = (entries[name] for name in sorted(entries))
+        return [entry for entry in visible if entry.is_directory or join(path, entry.name) not in self._elsewhere]
+
+    def _layered_entries(self, path: str) -> Iterator[tuple[tuple[int, int], Entry]]:
+        """Yield the entries that each layer has in a directory, with the layer's order."""
+        for order, candidate in self._candidates(path):
+            yield from ((order, entry) for entry in self.root.entries(candidate))
+        siblings: dict[str, list[tuple[Layer, str]]] = {}
+        for name, (layer, target) in self._mounts.items():
+            if name != path and is_within(name, path):
+                child, nested, _ = relative_name(name, path).partition("/")
+                if nested:
+                    yield layer.order, Entry(child, None)
+                else:
+                    parent, _, stored_name = target.rpartition("/")
+                    siblings.setdefault(parent, []).append((layer, stored_name))
+        for parent, files in siblings.items():  # one listing instead of a request for each file
+            stored = self.root.entries(parent) if len(files) > 1 else [self.root.stat(join(parent, files[0][1]))]
+            sizes = dict(entry for entry in stored if entry is not None)
+            for layer, name in files:
+                if name in sizes:
+                    yield layer.order, Entry(layer.name.rpartition("/")[2], sizes[name])
 
     def locate(self, path: str) -> str | None:
         """Return the path in the root of a file of the tree, or None if there is no such file."""
-        for candidate in self._candidates(check_path(path)):
-            if (entry := self.root.stat(candidate)) is not None and not entry.is_directory:
-                return candidate
+        path = check_path(path)
+        for _, candidate in [] if path in self._elsewhere else self._candidates(path):
+            if (entry := self.root.stat(candidate)) is not None:
+                return None if entry.is_directory else candidate
         return None
 
-    def _candidates(self, path: str) -> list[str]:
-        """Return the paths in the root that may hold a path of the tree; an earlier one hides a later one."""
-        names = path.split("/")
-        mounted = [
-            join(target, *names[depth:])
-            for depth in range(len(names), 0, -1)
-            if (target := self._mounts.get("/".join(names[:depth]))) is not None
-        ]
-        return mounted if self._directory is None else [join(self._directory, path), *mounted]
+    def _candidates(self, path: str) -> list[tuple[tuple[int, int], str]]:
+        """Return the paths in the root that may hold a path of the tree, with their orders, the latest first."""
+        mounts = [self._mounts[above] for above in enclosing_paths(path)[1:] if above in self._mounts]
+        found = [(layer.order, join(target, relative_name(path, layer.name))) for layer, target in mounts]
+        if self.directory is not None and all(layer.uri.endswith("/") for layer, _ in mounts):
+            found.append((LOWEST, join(self.directory, path)))
+        return sorted(found, reverse=True)
+
+
+def list_sizes(root: ArtifactRoot, path: str) -> dict[str, int]:
+    """Return the sizes of all files at or below a path of the root. A file at the path has an empty name. Blocks."""
+    if (top := root.stat(path)) is None or top.size is not None:
+        return {} if top is None or top.size is None else {"": top.size}
+    sizes, pending = {}, [""]
+    while pending:
+        directory = pending.pop()
+        for name, size in root.entries(join(path, directory)):
+            if size is None:
+                pending.append(join(directory, name))
+            else:
+                sizes[join(directory, name)] = size
+    return sizes
 
 
 class RunTrees:
@@ -117,19 +172,38 @@ class RunTrees:
         self._files = ListingCache[Mount | None]()
         self._recent: tuple[Mapping[int, Mount | None], str, FileTree] | None = None
         """The last tree and its inputs. Without it, downloading n files would build n trees of n."""
+        self._plain: dict[tuple[str, bytes], int] = {}
+        """For the runs whose tree was just their directory, the revision at which it was."""
 
-    async def read(self, backend: Backend, run: int, directory_uri: str, revision: int) -> FileTree:
-        """Return the files of a run with an artifact URI, whichever API logged them."""
+    async def read(self, backend: Backend, run: int, directory: RunDirectory, revision: int) -> FileTree:
+        """Return the files of a run, whichever API logged them."""
         typedef = await backend.types.find_type("artifact", FILE_TYPE, revision)
         files = (
             await self._files.read(_FileListing(backend, self.root, run, typedef.number), revision) if typedef else {}
         )
-        if (recent := self._recent) is not None and recent[0] is files and recent[1] == directory_uri:
-            return recent[2]
-        mounts = {file.name: file for file in sorted(filter(None, files.values()), key=lambda file: file[:2])}
-        tree = await asyncio.to_thread(FileTree, self.root, directory_uri, mounts)
-        self._recent = files, directory_uri, tree
+        uri = directory.uri if directory.is_layer else ""
+        if (recent := self._recent) is not None and recent[0] is files and recent[1] == uri:
+            tree = recent[2]
+        else:
+            tree = await asyncio.to_thread(FileTree, self.root, uri, list(filter(None, files.values())))
+            self._recent = files, uri, tree
+        self._plain.pop(key := (backend.db.store.cluster, backend.keys.object(run)), None)
+        if tree.is_plain:
+            self._plain[key] = revision
+            if len(self._plain) > PLAIN_RUNS_MAX:
+                del self._plain[next(iter(self._plain))]
         return tree
+
+    async def has_no_native_files(self, backend: Backend, run: int, revision: int) -> bool:
+        """Return True if a run's tree was plain when it was last read, and no training has logged to it since.
+
+        Unlike `read`, this takes no time in proportion to the run's files, so it can precede each download.
+        """
+        since = self._plain.get((backend.db.store.cluster, backend.keys.object(run)), 0)
+        cursors = backend.keys.cursors_of(run)
+        return 0 < since <= revision and not await written_keys(
+            backend.db, (cursors, prefix_end(cursors)), since, revision
+        )
 
 
 class _FileListing:
@@ -153,4 +227,4 @@ class _FileListing:
 
 
 def _to_mount(root: ArtifactRoot, file: Artifact) -> Mount:
-    return Mount(file.name or "", (file.create_time_ms, file.created), file.uri, root.path_of(file.uri))
+    return Mount(to_layer(file), root.path_of(file.uri))

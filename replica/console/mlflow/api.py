@@ -138,8 +138,7 @@ class MlflowApi:
 
     async def close(self) -> None:
         """Stop the work in the background."""
-        if self._presigned is not None:
-            await self._presigned.close()
+        await self._proxy.close()
 
     def handlers(self) -> Iterator[tuple[str, str, Handler]]:
         """Yield the method, path and handler of every route that uses the store."""
@@ -166,6 +165,7 @@ class MlflowApi:
         return (
             Endpoint("GET", "artifacts/list", _RunFiles, self._list_run_files),
             Endpoint("GET", "logged-models/{model_id}/artifacts/directories", _ModelFiles, self._list_model_files),
+            *self._proxy.endpoints(),
             *ENDPOINTS,
         )
 
@@ -224,7 +224,7 @@ class MlflowApi:
 
     async def _list(self, store: MlflowStore, request: Request, _params: dict[str, str]) -> object:
         wanted = await _decode(_RunFiles, request, {})
-        entries = await self._proxy.entries(store, wanted.path)
+        entries = await self._proxy.entries_to_download(store, wanted.path)
         if request.headers.get("user-agent", "").startswith("mlflow-python-client"):
             names = listed_names([entry.name for entry in entries])
             entries = [entry._replace(name=names[entry.name]) for entry in entries]
@@ -273,7 +273,9 @@ class MlflowApi:
         wanted = await _decode(_VersionFile, request, params)
         revision = await store.metadata.revision()
         _, version = await store.registry.reader.find_version(wanted.name, wanted.version, revision)
-        path = self._proxy.path_below(version.uri and store.locations.to_mlflow(version.uri), wanted.path)
+        path = self._proxy.path_below(
+            version.uri and await self._proxy.version_uri(store, version, revision), wanted.path
+        )
         return await self._proxy.download(store, path, request.headers.get("range", ""), revision)
 
 

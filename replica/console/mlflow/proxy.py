@@ -4,40 +4,34 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import Any, Final, NamedTuple
+from functools import partial
+from typing import Any, Final
 
 from starlette.responses import Response
 
 from replica.client.errors import PermissionDenied
 from replica.console.artifacts.responses import file_response
 from replica.console.artifacts.root import Entry, check_path, join
-from replica.console.artifacts.scope import ArtifactScope
 from replica.console.artifacts.tree import FileTree, RunTrees
+from replica.console.mlflow.endpoint import Endpoint
 from replica.console.mlflow.file_names import decode_name, listed_names
-from replica.datasets.content.sources import STREAM_BYTES
-from replica.metadata.mlflow.errors import MlflowError, invalid, not_found
-from replica.metadata.mlflow.files import begin_upload, forget_files, read_deleted, record_upload, require_write_access
+from replica.console.mlflow.hashing import DigestTasks
+from replica.console.mlflow.registry import CreateVersion, VersionRequest
+from replica.console.mlflow.run_paths import VERSION_DIRECTORY, ProxyPaths, RunPath
+from replica.console.mlflow.uploads import ArtifactUploads
+from replica.console.mlflow.version_downloads import check_listing, download_uri, own_directory, require_complete
+from replica.console.mlflow.version_files import create_version
+from replica.metadata import Artifact
+from replica.metadata.identifiers import PROXY
+from replica.metadata.mlflow.errors import invalid, not_found
 from replica.metadata.mlflow.store import MlflowStore
+from replica.metadata.space.released import read_deleted
 
 DECODED_DIRECTORIES_MAX: Final = 32
 """Directories whose decoded names are cached, so that downloading one does not list it for every file."""
 
 DECODED_DEPTH_MAX: Final = 32
 """Bounds the directories that are listed in search of a missing path."""
-
-_RUN_DIRECTORY: Final = re.compile(
-    r"(?P<directory>(?:.*?/)?(?P<run>[0-9a-f]{32})/artifacts)(?:/(?P<name>.*))?", re.DOTALL
-)
-
-
-class _Owner(NamedTuple):
-    """The run whose artifact directory holds a path."""
-
-    run: int
-    artifact_uri: str
-    name: str
-    """The path within that directory."""
 
 
 class ArtifactProxy:
@@ -46,37 +40,18 @@ class ArtifactProxy:
     def __init__(self, trees: RunTrees) -> None:
         self._root, self._trees = trees.root, trees
         self._stored_paths: dict[tuple[bytes, str], dict[str, str]] = {}
+        self._digests = DigestTasks()
+        self.uploads = ArtifactUploads(trees, self._digests)
+        self.upload, self.delete, self.close = self.uploads.upload, self.uploads.delete, self._digests.close
 
-    async def upload(self, store: MlflowStore, path: str, body: AsyncIterator[bytes], size: int | None = None) -> None:
-        """Write a file atomically as it arrives."""
-        record = await self.authorize_upload(store, path)
-        file = await asyncio.to_thread(self._root.create, path, size)
-        try:
-            buffer = bytearray()
-            async for chunk in body:
-                buffer += chunk
-                if len(buffer) >= STREAM_BYTES:
-                    await asyncio.to_thread(file.write, buffer)
-                    buffer.clear()
-            await asyncio.to_thread(file.write, buffer)
-            digest = await asyncio.to_thread(file.commit)
-        finally:
-            await asyncio.shield(asyncio.to_thread(file.discard))
-        await record(digest)
-
-    async def authorize_upload(self, store: MlflowStore, path: str) -> Callable[[str], Awaitable[None]]:
-        """Check that the caller may write a file. Returns the function that records its digest once it is written."""
-        path = check_path(path)
-        uri = self._root.uri_of(path)
-        registered, revision = await begin_upload(store.metadata, uri)
-        await ArtifactScope(self._root, store.metadata.backend, revision).require(path, write=True)
-        owner = await self._owner(store, path, revision)
-
-        async def record(digest: str) -> None:
-            if owner is not None and owner.name:
-                await record_upload(store.metadata, owner.run, owner.name, uri, digest, registered=registered)
-
-        return record
+    def endpoints(self) -> tuple[Endpoint, ...]:
+        """Return the routes of the registry that read a version's files."""
+        return (
+            Endpoint(
+                "POST", "model-versions/create", CreateVersion, partial(create_version, self._trees, self._digests)
+            ),
+            Endpoint("GET", "model-versions/get-download-uri", VersionRequest, partial(download_uri, self._trees)),
+        )
 
     async def download(self, store: MlflowStore, path: str, byte_range: str, at: int | None = None) -> Response:
         """Stream a file."""
@@ -84,25 +59,40 @@ class ArtifactProxy:
 
     async def locate(self, store: MlflowStore, path: str, at: int | None = None) -> str:
         """Return where in the root a file is stored, if the caller may read it."""
-        path = check_path(path)
+        path = _check_path(path)
         revision = at or await store.metadata.revision()
         located = await self._locate(store, path, revision)
         if located is None and (stored := await self._stored_path(store, path, revision)) != path:
             located = await self._locate(store, stored, revision)
-        return located or path
+        if located is None:
+            raise not_found(f"There is no artifact file {path!r}.")
+        return located
 
     async def _locate(self, store: MlflowStore, path: str, revision: int) -> str | None:
-        located = path if await asyncio.to_thread(self._root.stat, path) else None
-        if located is None and (owner := await self._owner(store, path, revision)):
+        paths = ProxyPaths(self._root, store, revision)
+        if found := await paths.version_of(path):
+            return await asyncio.to_thread((await self._version_tree(paths, found[0])).locate, found[1])
+        owner = await paths.run_of(path)
+        if owner is None or await self._is_plain(store, paths, owner, revision):
+            located = path if await asyncio.to_thread(self._root.stat, path) else None
+        else:
             located = await asyncio.to_thread((await self._tree(store, owner, revision)).locate, owner.name)
-        await ArtifactScope(self._root, store.metadata.backend, revision).require(located or path)
+        if located or owner is None:
+            await paths.scope.require(located or path)
         if located == path and (await read_deleted(store.metadata, self._root.uri_of(path), revision))(""):
             raise not_found(f"The artifact {path!r} was deleted.")
         return located
 
+    async def _is_plain(self, store: MlflowStore, paths: ProxyPaths, owner: RunPath, revision: int) -> bool:
+        """Return True if a run's file is known to be the one in its directory, without reading the run's tree."""
+        is_plain = await self._trees.has_no_native_files(store.metadata.backend, owner.run, revision)
+        return is_plain and await paths.is_recorded(
+            owner, join(self._root.path_of(owner.directory.uri) or "", owner.name)
+        )
+
     async def _stored_path(self, store: MlflowStore, path: str, revision: int) -> str:
         """Undo the client's decoding of listed names (see `file_names`). The result is not yet authorized."""
-        if not path:
+        if not path or (path.startswith(VERSION_DIRECTORY) and "/" not in path):
             return path
         parent, _, name = path.rpartition("/")
         key, decoded = (store.metadata.keys.prefix, parent), decode_name(name)
@@ -126,10 +116,25 @@ class ArtifactProxy:
 
     async def entries(self, store: MlflowStore, path: str, at: int | None = None) -> list[Entry]:
         """List a directory."""
-        path = check_path(path)
+        path = _check_path(path)
         revision = at or await store.metadata.revision()
         self._stored_paths.pop((store.metadata.keys.prefix, path), None)
         return (await self._find_directory(store, path, revision))[1]
+
+    async def entries_to_download(self, store: MlflowStore, path: str) -> list[Entry]:
+        """Like `entries`, and raise `MlflowError` if the directory is a version's and lacks some of its files."""
+        revision = await store.metadata.revision()
+        entries = await self.entries(store, path, revision)
+        if found := await ProxyPaths(self._root, store, revision).version_of(path):
+            if not found[1]:
+                await asyncio.to_thread(require_complete, self._root, found[0])
+        else:
+            await check_listing(self._root, store, check_path(path), revision, is_empty=not entries)
+        return entries
+
+    async def version_uri(self, store: MlflowStore, version: Artifact, revision: int) -> str:
+        """Return the URI below which the proxy serves a version's files."""
+        return await own_directory(self._trees, store, version, revision) or store.locations.to_mlflow(version.uri)
 
     async def _find_directory(self, store: MlflowStore, path: str, revision: int) -> tuple[str, list[Entry]]:
         """Return the stored path of a directory, and its entries."""
@@ -140,29 +145,28 @@ class ArtifactProxy:
         return stored, [] if stored == path else await self._entries(store, stored, revision)
 
     async def _entries(self, store: MlflowStore, path: str, revision: int) -> list[Entry]:
-        scope = ArtifactScope(self._root, store.metadata.backend, revision)
-        if (owner := await self._owner(store, path, revision)) is None:
-            await scope.require(path)
-            entries = await asyncio.to_thread(self._root.entries, path)
-        else:
-            tree = await scope.confine(await self._tree(store, owner, revision))
-            entries = await asyncio.to_thread(tree.entries, owner.name)
+        paths = ProxyPaths(self._root, store, revision)
+        if found := await paths.version_of(path):
+            return await asyncio.to_thread((await self._version_tree(paths, found[0])).entries, found[1])
         is_deleted = await read_deleted(store.metadata, self._root.uri_of(path), revision)
-        return [entry for entry in entries if not is_deleted(entry.name)]
-
-    async def delete(self, store: MlflowStore, path: str) -> None:
-        """Delete a file or a directory."""
-        path = check_path(path)
-        revision = await require_write_access(store.metadata)
-        await ArtifactScope(self._root, store.metadata.backend, revision).require(path, write=True)
-        if (owner := await self._owner(store, path, revision)) is not None:
-            await forget_files(store.metadata, owner.run, owner.name, revision)
-        await asyncio.to_thread(self._root.delete, path)
+        if (owner := await paths.run_of(path)) is None:
+            await paths.scope.require(path)
+            return [entry for entry in await asyncio.to_thread(self._root.entries, path) if not is_deleted(entry.name)]
+        whole = await self._tree(store, owner, revision)
+        tree = await paths.scope.confine(whole)
+        entries = await asyncio.to_thread(tree.entries, owner.name, is_deleted)
+        if not entries and tree is not whole:
+            hidden = await asyncio.to_thread(whole.entries, owner.name, is_deleted)
+            if hidden:  # the client would take an empty listing for success
+                await paths.scope.require(path)
+        return entries
 
     def path_below(self, uri: str, path: str) -> str:
         """Return the path in the root of ``path`` below an artifact URI. Raises `MlflowError`."""
         if not uri:
             raise not_found("There is no artifact location.")
+        if uri.startswith(PROXY + VERSION_DIRECTORY):
+            return join(uri.removeprefix(PROXY), check_path(path))
         if (directory := self._root.path_of(uri)) is None:
             raise invalid(f"{uri} is outside this server's artifact root. Read it directly from its storage.")
         return join(directory, check_path(path))
@@ -172,18 +176,24 @@ class ArtifactProxy:
         entries = await self.entries(store, self.path_below(uri, path), revision)
         return {"root_uri": uri, **to_file_infos(entries, check_path(path))}
 
-    async def _owner(self, store: MlflowStore, path: str, revision: int) -> _Owner | None:
-        if (match := _RUN_DIRECTORY.fullmatch(path)) is None:
-            return None
-        try:
-            run = await store.runs.resolve(match["run"], revision)
-        except MlflowError:
-            return None
-        uri = (await store.runs.describe(run, revision)).artifact_uri
-        return _Owner(run.id, uri, match["name"] or "") if self._root.path_of(uri) == match["directory"] else None
+    async def _tree(self, store: MlflowStore, owner: RunPath, revision: int) -> FileTree:
+        return await self._trees.read(store.metadata.backend, owner.run, owner.directory, revision)
 
-    async def _tree(self, store: MlflowStore, owner: _Owner, revision: int) -> FileTree:
-        return await self._trees.read(store.metadata.backend, owner.run, owner.artifact_uri, revision)
+    async def _version_tree(self, paths: ProxyPaths, version: Artifact) -> FileTree:
+        if (path := self._root.path_of(version.uri)) is None:
+            raise invalid(f"The files of {version.name} are at {version.uri}, outside this server's artifact root.")
+        await paths.scope.require(path)
+        return await asyncio.to_thread(FileTree.of_artifact, self._root, version)
+
+
+def _check_path(path: str) -> str:
+    """Like `check_path`, for a path that may begin with a `VERSION_DIRECTORY`."""
+    top, _, name = path.partition("/")
+    return (
+        join(top, check_path(name))
+        if re.fullmatch(rf"{re.escape(VERSION_DIRECTORY)}[0-9]{{1,18}}", top)
+        else check_path(path)
+    )
 
 
 def to_file_infos(entries: list[Entry], directory: str = "") -> dict[str, Any]:

@@ -111,10 +111,6 @@ async def _delete_alias(store: MlflowStore, request: ModelRequest) -> None:
     await store.registry.models.delete_alias(request.name, request.alias)
 
 
-async def _create_version(store: MlflowStore, request: CreateVersion) -> object:
-    return {"model_version": await store.registry.versions.create(**msgspec.structs.asdict(request))}
-
-
 async def _get_version(store: MlflowStore, request: VersionRequest) -> object:
     return {"model_version": await store.registry.reader.version(request.name, request.version)}
 
@@ -140,10 +136,6 @@ async def _search_versions(store: MlflowStore, request: Search) -> object:
     return {"model_versions": versions or None, "next_page_token": token}
 
 
-async def _download_uri(store: MlflowStore, request: VersionRequest) -> object:
-    return {"artifact_uri": await store.registry.reader.download_uri(request.name, request.version)}
-
-
 async def _set_version_tag(store: MlflowStore, request: VersionRequest) -> None:
     await store.registry.versions.set_tag(request.name, request.version, request.key, request.value)
 
@@ -166,13 +158,11 @@ ENDPOINTS: Final = (
     Endpoint("POST", "registered-models/alias", VersionRequest, _set_alias),
     Endpoint("GET", "registered-models/alias", ModelRequest, _get_alias),
     Endpoint("DELETE", "registered-models/alias", ModelRequest, _delete_alias),
-    Endpoint("POST", "model-versions/create", CreateVersion, _create_version),
     Endpoint("GET", "model-versions/get", VersionRequest, _get_version),
     Endpoint("PATCH", "model-versions/update", VersionRequest, _update_version),
     Endpoint("POST", "model-versions/transition-stage", VersionRequest, _transition),
     Endpoint("DELETE", "model-versions/delete", VersionRequest, _delete_version),
     Endpoint("GET", "model-versions/search", Search, _search_versions),
-    Endpoint("GET", "model-versions/get-download-uri", VersionRequest, _download_uri),
     Endpoint("POST", "model-versions/set-tag", VersionRequest, _set_version_tag),
     Endpoint("DELETE", "model-versions/delete-tag", VersionRequest, _delete_version_tag),
 )

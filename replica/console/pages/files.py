@@ -24,7 +24,7 @@ from replica.console.rendering import render_page
 from replica.datasets.content import ContentError, NoData, UnsafeName
 from replica.metadata import Artifact, AsyncMetadata, Execution
 from replica.metadata.backend import Backend
-from replica.metadata.lifecycle.experiments import read_artifact_uri
+from replica.metadata.lifecycle.run_directories import read_run_directory
 from replica.metadata.model import PURGED, AnyObject
 
 ENTRIES_PER_PAGE: Final = 200
@@ -104,10 +104,10 @@ async def _whole_tree(request: Request, backend: Backend, owner: AnyObject, revi
     root: ArtifactRoot = request.app.state.artifacts
     if isinstance(owner, Execution):
         trees: RunTrees = request.app.state.trees
-        return await trees.read(backend, owner.id, await read_artifact_uri(backend, owner, revision), revision)
+        return await trees.read(backend, owner.id, await read_run_directory(backend, owner, revision), revision)
     if isinstance(owner, Artifact) and owner.state != PURGED:
         return await asyncio.to_thread(FileTree.of_artifact, root, owner)
-    return FileTree(root, "", {})
+    return FileTree(root, "")
 
 
 def _preview(root: ArtifactRoot, located: str, name: str) -> Preview:

@@ -26,7 +26,10 @@ def manifest_directory(uri: str, stub: Manifest) -> str:
 
 
 class FileSet:
-    """The files that an artifact's URI, digest and properties describe. Nothing is read before it is needed."""
+    """The files that an artifact's URI, digest and properties describe. Nothing is read before it is needed.
+
+    ``locations`` has the sources of the files that are not in the directory at the URI, by name.
+    """
 
     def __init__(
         self,
@@ -37,7 +40,9 @@ class FileSet:
         label: str,
         cache: Cache,
         storage_options: Mapping[str, Any] | None = None,
+        locations: Mapping[str, Source] | None = None,
     ) -> None:
+        self._locations = locations or {}
         self.uri, self.digest, self.label, self.cache = uri, digest, label, cache
         self.is_directory = names_directory(uri)
         self._stored = properties.get(MANIFEST)
@@ -94,4 +99,4 @@ class FileSet:
     def fetcher(self, file: File) -> BlockFetcher:
         """Return the loader of a file's blocks."""
         source = self._root.child(file.name) if self.is_directory else self._root
-        return BlockFetcher(file, source, self.cache, self.label)
+        return BlockFetcher(file, self._locations.get(file.name, source), self.cache, self.label)

@@ -140,6 +140,7 @@ def download(
     progress: Progress | None = None,
     cache: Cache | None = None,
     storage_options: Mapping[str, Any] | None = None,
+    locations: Mapping[str, Source] | None = None,
 ) -> Path:
     """Copy an artifact's files to this machine through the cache, and return the path of the file or directory.
 
@@ -155,13 +156,16 @@ def download(
         progress: called with the bytes written and the total.
         cache: the block cache; by default ``Cache()``.
         storage_options: passed to fsspec.
+        locations: the sources of the files that are not below ``uri``, by name.
 
     Raises:
         Changed: the stored bytes differ from those that were uploaded.
         ContentError: also `NoData`, `Unchecked`, `WriteFailed`, `AccessDenied`, `Unavailable` and `UnsafeName`.
     """
     cache = cache if cache is not None else Cache()
-    stored = FileSet(uri, digest, properties, label=label or uri, cache=cache, storage_options=storage_options)
+    stored = FileSet(
+        uri, digest, properties, label=label or uri, cache=cache, storage_options=storage_options, locations=locations
+    )
     files = stored.manifest.files
     if not files:
         raise NoData(f"{stored.label} has no files")

@@ -20,6 +20,7 @@ from replica.datasets.content.listing import check_name, list_files
 from replica.datasets.content.manifest import MANIFEST, Manifest
 from replica.datasets.content.sources import Source, is_web
 from replica.metadata.model import LOGGED_MODEL_TYPE, RESERVED, RUN_TYPE, Artifact
+from replica.metadata.objects.file_registry import lists_files
 from replica.metadata.storage.file_paths import parse_path, to_location
 from replica.platforms import native_path
 
@@ -79,7 +80,7 @@ def require_inside(root: str, file: Source) -> Source:
 def list_stored_files(artifact: Artifact, options: StorageOptions) -> list[StoredFile]:
     """Return the files in an artifact's manifest, or else those at its URI. Blocks, and raises `ContentError`."""
     top = Source(artifact.uri.removesuffix("/"), options)
-    if MANIFEST in artifact.custom:
+    if lists_files(artifact):
         return _list_manifest(artifact, top, options)
     try:
         if stat(top)["type"] == "file":
@@ -88,7 +89,11 @@ def list_stored_files(artifact: Artifact, options: StorageOptions) -> list[Store
     except NoData:
         details = artifact.custom.get("mlflow")
         is_ready = isinstance(details, dict) and details.get("status") == "LOGGED_MODEL_READY"
-        if artifact.type == RUN_TYPE or (artifact.type == LOGGED_MODEL_TYPE and not is_ready):
+        if (
+            artifact.type == RUN_TYPE
+            or MANIFEST in artifact.custom
+            or (artifact.type == LOGGED_MODEL_TYPE and not is_ready)
+        ):
             return []  # MLflow names these directories before anything is uploaded
         raise
 
@@ -99,7 +104,8 @@ def _list_manifest(artifact: Artifact, top: Source, options: StorageOptions) -> 
     files = []
     for file in contents.manifest.files:
         name = file.name if contents.is_directory else ""
-        files.append(StoredFile(top.child(name) if name else top, name, file.size, _if_sha256(file.digest)))
+        size = file.size if file.digest else None  # without a digest, it is being replaced
+        files.append(StoredFile(top.child(name) if name else top, name, size, _if_sha256(file.digest)))
     stub = Manifest.of_property(artifact.custom[MANIFEST], label)
     if (external := stub.external) is not None:
         source = Source(manifest_directory(uri, stub), options).child(check_name(external.name))

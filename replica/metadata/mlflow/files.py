@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from contextlib import suppress
 
 import msgspec
+from msgspec.structs import replace
 
 from replica.client import Compare, Delete
-from replica.client.errors import Overloaded
+from replica.metadata.backend import Backend
 from replica.metadata.errors import NotFound, WrongState
 from replica.metadata.identifiers import MODEL_PREFIX, padded_native_id
 from replica.metadata.model import FILE_TYPE, LIVE, Artifact, now_ms
 from replica.metadata.objects.file_registry import Registration
-from replica.metadata.space.garbage import FileGroup
+from replica.metadata.space.released import read_deleted as read_deleted  # noqa: PLC0414
 from replica.metadata.storage.codec import encode
-from replica.metadata.storage.file_paths import PARENTS, STORES, enclosing_paths, hash_path, parse_path
+from replica.metadata.storage.file_paths import STORES, hash_path, parse_path
 from replica.metadata.storage.keys import LAYOUT_3
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.store import AsyncMetadata
@@ -28,50 +28,44 @@ async def require_write_access(metadata: AsyncMetadata) -> int:
     return (await metadata.store.transaction([Compare(key, "exists", "=", 1)], [Delete(key)])).revision
 
 
-async def begin_upload(metadata: AsyncMetadata, uri: str) -> tuple[bool, int]:
-    """Like `require_write_access`, and register a file that is about to be written for a run or a logged model.
+async def register_upload(
+    backend: Backend, txn: TransactionBuilder, uri: str, *, is_known: bool = False
+) -> Registration | None:
+    """Return the registration that a file needs before it is written; None if it is not the store's.
 
-    Returns whether it was registered, and the revision. Raises `Overloaded` while its directory is condemned.
+    It is the store's if it ``is_known`` to belong to an artifact or a run, or lies in the directory of a logged model.
+    Raises `Overloaded` while its directory is condemned.
     """
-    backend, keys, path = metadata.backend, metadata.keys, parse_path(uri)
-    if path is None or path.kind != "mlflow" or not path.inner:
-        return False, await require_write_access(metadata)
-    native_id, key = padded_native_id(path.name), backend.keys.registration(path)
+    keys, path = backend.keys, parse_path(uri)
+    if path is None or not path.inner or (path.kind != "mlflow" and not is_known):
+        return None
+    native_id = padded_native_id(path.name)
     external_id = MODEL_PREFIX + path.name if path.name.startswith("m-") else path.name
     owner_key = keys.external(external_id) if native_id is None else keys.object(native_id)
+    await txn.prefetch([owner_key, keys.registration(path)])
+    await backend.files.require_available(txn, uri)
+    if path.kind == "mlflow":
+        txn.delete(keys.release(path))
+    if (owner := await txn.peek(owner_key)) is None and not is_known:
+        return None
+    is_private = path.directory.startswith(f"{STORES}/")
+    is_recent = is_private if owner is None else owner.create_revision > backend.db.layout_revision
+    indexed = backend.db.layout >= LAYOUT_3 and is_recent
+    if (item := await txn.get(keys.registration(path))) is not None:
+        earlier = msgspec.msgpack.decode(item.value, type=Registration)
+        return earlier if path.kind != "mlflow" else replace(earlier, uri=uri, time_ms=now_ms(), indexed=indexed)
+    is_exclusive = is_private or (native_id is None and owner is not None)  # every store has the same native ids
+    return Registration(uri, await backend.files.identity.ensure() if is_exclusive else "", now_ms(), indexed)
 
-    async def build(txn: TransactionBuilder) -> bool:
-        await backend.files.require_available(txn, uri)
-        txn.delete(backend.keys.release(path))
-        if (owner := await txn.peek(owner_key)) is None:
-            return False
-        if (earlier := await txn.get(key)) is not None:
-            store = msgspec.msgpack.decode(earlier.value, type=Registration).store
-        else:  # every store has the same native ids
-            store = await backend.files.identity.ensure() if native_id is None else ""
-        indexed = backend.db.layout >= LAYOUT_3 and owner.create_revision > backend.db.layout_revision
-        txn.put(key, encode(Registration(uri, store, now_ms(), indexed)))
-        return True
 
-    return await backend.db.commit(None, build, prefetch=[owner_key, key])
+async def begin_upload(metadata: AsyncMetadata, uri: str) -> None:
+    """Register a file that is written without the proxy."""
 
+    async def build(txn: TransactionBuilder) -> None:
+        if (path := parse_path(uri)) and (registration := await register_upload(metadata.backend, txn, uri)):
+            txn.put(metadata.keys.registration(path), encode(replace(registration, content=None)))
 
-async def read_deleted(metadata: AsyncMetadata, uri: str, revision: int) -> Callable[[str], bool]:
-    """Return a test of whether a name below a URI was deleted, although its file may not have been removed yet."""
-    db, keys, path = metadata.backend.db, metadata.keys, parse_path(uri)
-    if path is None:
-        return lambda _: False
-    registered, released, referenced = keys.file_records_of(path.group)
-    if not (releases := await db.read_prefix(released, revision)):
-        return lambda _: False
-    prefixes = [registered, referenced, keys.references_of(PARENTS)]
-    registrations, references, parents = await db.fetch_prefixes(prefixes, revision)
-    group = FileGroup(path.group, registrations, releases)
-    group.references.update(item.value.decode() for item in references)
-    directories = {item.value.decode() for item in parents}
-    garbage = (entry for entry in group.garbage() if not entry.lies_below(directories))
-    deleted = {entry.path.inner for entry in garbage if entry.indexed and not entry.unregistered}
-    return lambda name: not deleted.isdisjoint(enclosing_paths(f"{path.inner}/{name}".strip("/")))
+    await metadata.backend.db.transact(None, build, reading=True)
 
 
 def upload_id(run: int, name: str, uri: str) -> str:
@@ -81,27 +75,42 @@ def upload_id(run: int, name: str, uri: str) -> str:
     return "f-" + hash_path(f"{owner}/{name}").decode()
 
 
-async def record_upload(
-    metadata: AsyncMetadata, run: int, name: str, uri: str, digest: str, *, registered: bool = False
+async def read_upload(backend: Backend, txn: TransactionBuilder, run: int, uri: str) -> Artifact | None:
+    """Read the artifact of a run's file at a URI, if there is one. Raises `WrongState` if it cannot be changed."""
+    path = parse_path(uri)
+    if path is None or path.kind != "mlflow" or path.name.startswith("m-"):
+        return None
+    return await _read_record(backend, txn, upload_id(run, path.inner, uri))
+
+
+async def _read_record(backend: Backend, txn: TransactionBuilder, external_id: str) -> Artifact | None:
+    if (external := await txn.get(backend.keys.external(external_id))) is None:
+        return None
+    found = await backend.writer.read_for_update(txn, int(external.value))
+    if not isinstance(found, Artifact) or found.state != LIVE:
+        raise WrongState(f"{found.label} is archived or purged, and cannot be changed")
+    return found
+
+
+async def write_upload(
+    backend: Backend, txn: TransactionBuilder, run: int, name: str, *, uri: str, digest: str
 ) -> None:
     """Record a file as an output of a run. Uploading the same name again updates the same artifact."""
-    backend = metadata.backend
     external_id = upload_id(run, name, uri)
+    if (before := await _read_record(backend, txn, external_id)) is None:
+        await backend.models.write_output(txn, run, name, None, uri=uri, digest=digest, external_id=external_id)
+    else:
+        # The new bytes are the run's latest file, which the tree and pruning decide by the creation time.
+        await backend.assets.rewrite(txn, before, uri=uri, digest=digest, create_time_ms=now_ms())
+
+
+async def record_upload(metadata: AsyncMetadata, run: int, name: str, uri: str, digest: str) -> None:
+    """Record a file that was written without the proxy as an output of a run."""
+    backend = metadata.backend
 
     async def build(txn: TransactionBuilder) -> None:
         await backend.files.require_available(txn, uri)
-        if registered and (path := parse_path(uri)):
-            removed = Overloaded(f"{name} was deleted while it was uploaded")  # clients repeat the upload on this
-            await txn.require_present(backend.keys.registration(path), lambda: removed)
-            txn.delete(backend.keys.release(path))
-        if (external := await txn.get(backend.keys.external(external_id))) is None:
-            await backend.models.write_output(txn, run, name, None, uri=uri, digest=digest, external_id=external_id)
-            return
-        before = await backend.writer.read_for_update(txn, int(external.value))
-        if not isinstance(before, Artifact) or before.state != LIVE:
-            raise WrongState(f"{before.label} is archived or purged, and cannot be changed")
-        # The new bytes are the run's latest file, which pruning decides by the creation time.
-        await backend.assets.rewrite(txn, before, uri=uri, digest=digest, create_time_ms=now_ms())
+        await write_upload(backend, txn, run, name, uri=uri, digest=digest)
 
     await backend.types.define_built_in(FILE_TYPE)
     await backend.db.transact("log artifact", build)

@@ -36,6 +36,15 @@ MANIFEST: Final = "synod.content"
 """The property that `replica.datasets.content.manifest` defines. That package is imported only to transfer files."""
 
 
+class Content(msgspec.Struct, frozen=True, array_like=True):
+    """What a manifest says of a file."""
+
+    size: int
+    digest: str
+    packed: bytes = b""
+    """The digests of its blocks."""
+
+
 class Registration(msgspec.Struct, frozen=True, array_like=True):
     """A file or directory that a store has written."""
 
@@ -49,6 +58,12 @@ class Registration(msgspec.Struct, frozen=True, array_like=True):
     """The files of a directory, unless `manifest` lists them."""
     manifest: str = ""
     """The name of an external manifest, in the directory or beside the file."""
+    content: Content | None = None
+    """Of a file that the artifact proxy wrote. Release 0.4.0 drops it and the following when it writes the file."""
+    writer: str = ""
+    """The id of the last upload that locked the file."""
+    lock: int = 0
+    """0 unless that upload is replacing the file. It then counts the renewals of the lock, from 1."""
 
 
 class Release(msgspec.Struct, frozen=True, array_like=True):
@@ -129,6 +144,12 @@ class FileRegistry:
 
             yield (await self._db.commit(None, build))[1]
             lease.check()
+
+
+def lists_files(artifact: Artifact) -> bool:
+    """Return True if an artifact has a manifest with at least one file."""
+    manifest = artifact.custom.get(MANIFEST)
+    return isinstance(manifest, dict) and bool(manifest.get("files") or manifest.get("external"))
 
 
 def has_brought(artifact: Artifact, path: FilePath) -> bool:

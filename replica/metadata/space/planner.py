@@ -11,6 +11,7 @@ import msgspec
 
 from replica.client import Range
 from replica.kv.operations import prefix_end
+from replica.metadata.assets.file_tree import overlap
 from replica.metadata.backend import Backend
 from replica.metadata.errors import MetadataError, WrongState, referenced
 from replica.metadata.lifecycle.attempts import is_resumed_since_deletion
@@ -31,9 +32,8 @@ from replica.metadata.model import (
     Execution,
     is_deleted,
 )
-from replica.metadata.objects.file_registry import path_of
+from replica.metadata.objects.file_registry import lists_files, path_of
 from replica.metadata.objects.tags import decode_tag
-from replica.metadata.storage.file_paths import enclosing_paths
 from replica.metadata.storage.keys import ALIAS, EdgeCode, trailing_id, type_number
 from replica.metadata.storage.trace_keys import TraceKeys
 
@@ -199,7 +199,7 @@ class Planner:
     async def _find_mounts(self) -> None:
         """Find the versions whose source, such as ``runs:/RUN/model``, names natively logged files.
 
-        Those files are not at the version's URI: MLflow's API finds them by their names among the run's outputs.
+        Without a manifest, those files are not at the version's URI: they are found by name among the run's outputs.
         """
         runs = {identity for identity, step in self._steps.items() if isinstance(step.node.obj, Execution)}
         files = [step.node for step in self._steps.values() if _is_native_file(step.node.obj)]
@@ -213,11 +213,11 @@ class Planner:
         self._mounted = {}
         for run in nodes:
             for version in self._remaining(run, EdgeCode.OUTPUTS):
-                source = path_of(version.obj) if version.is_version else None
+                source = path_of(version.obj) if version.is_version and not _has_manifest(version.obj) else None
                 if source is None or source.kind != "mlflow" or source.name.startswith("m-"):
                     continue
                 for file in self._at(run, EdgeCode.OUTPUTS):
-                    if _is_native_file(file.obj) and _overlap(source.inner, file.obj.name or ""):
+                    if _is_native_file(file.obj) and overlap(source.inner, file.obj.name or ""):
                         self._mounted[file.obj.id] = self._mounted[run.obj.id] = version.obj.label
 
     def _users(self, node: Node) -> list[str]:
@@ -320,9 +320,8 @@ def _is_native_file(obj: AnyObject) -> bool:
     return obj.type == FILE_TYPE and (path := path_of(obj)) is not None and path.kind != "mlflow"
 
 
-def _overlap(first: str, second: str) -> bool:
-    """Return True if one of two relative paths is, or holds, the other."""
-    return first in enclosing_paths(second) or second in enclosing_paths(first)
+def _has_manifest(obj: AnyObject) -> bool:
+    return isinstance(obj, Artifact) and lists_files(obj)
 
 
 def _order(step: Step) -> list[tuple[float, int]]:

@@ -131,6 +131,11 @@ def prefix_tag(prefix: str) -> str:
     return hash_path(prefix)[:16].decode() + "-"
 
 
+def confined_directory(prefix: str) -> str:
+    """Return the directory for the runs and models of MLflow's clients that the team with a key prefix can reach."""
+    return f"{STORES}/{prefix_tag(prefix)}mlflow/"
+
+
 def upload_directory(store: str, run: int | str, upload: str) -> str:
     """Return the path in the root of a new upload. ``upload`` is ``f-``, ``m-`` or ``d-`` and 32 random digits."""
     return f"{STORES}/{store}/{run}/{upload}"

@@ -139,6 +139,7 @@ class Keys:
         self.releases = content + b"D/r/"
         self.condemnations = content + b"D/c/"
         self.store_seed = content + b"D/seed"
+        self.protection = content + b"D/protected"
         self.pins = content + b"P/"
         self.traces = content + b"T/t/"
         self.trace_ids = content + b"T/i/"
@@ -460,6 +461,11 @@ def id_range(prefix: bytes, first: int, last: int) -> tuple[bytes, bytes]:
 def type_range(prefix: bytes, number: int) -> tuple[bytes, bytes]:
     """Like `id_range`, for all ids of a type."""
     return id_range(prefix, number << SERIAL_BITS, (number + 1) << SERIAL_BITS)
+
+
+def type_prefix(prefix: bytes, number: int) -> bytes:
+    """Return the common start of the keys in which an id of a type follows a prefix."""
+    return prefix + hexadecimal(number << SERIAL_BITS)[: -SERIAL_BITS // 4]
 
 
 def plain_name(key: bytes) -> str:

@@ -15,12 +15,13 @@ import msgspec
 
 from replica.metadata.errors import InvalidValue
 from replica.metadata.lifecycle.records import Header
-from replica.metadata.model import FILE_TYPE, Artifact
+from replica.metadata.model import Artifact
 from replica.metadata.properties import validate_name
 from replica.metadata.storage.artifact_root import RootAccess
 from replica.metadata.storage.file_paths import STORES, UNASSIGNED, parse_path, prefix_tag, upload_directory
 from replica.metadata.tracking.progress import progress_bar
 from replica.metadata.tracking.records import LoggedFile
+from replica.metadata.tracking.tree_downloads import TreeSelection, list_selection, with_digests
 
 MANIFEST_BYTES_MAX: Final = 16 << 10
 """A larger manifest is stored with the files, which keeps lists of artifacts fast to read."""
@@ -124,33 +125,37 @@ def is_stored(uri: str, options: Mapping[str, Any] | None) -> bool:
     return True
 
 
-def fetch_files(artifact: Artifact, target: str | os.PathLike[str] | None, options: Mapping[str, Any] | None) -> Path:
-    """Download an artifact's file or directory, verified by its digest. Raises `ContentError`.
-
-    MLflow's clients send no digest, so a model or a presigned upload that has none is taken as it is now.
-    """
+def fetch_files(
+    found: Artifact | TreeSelection, target: str | os.PathLike[str] | None, options: Mapping[str, Any] | None
+) -> Path:
+    """Download a file or directory whole, verified by its digests. Raises `ContentError`."""
     from replica.datasets.content import NoData, download
-    from replica.datasets.content.transfer import describe
+    from replica.datasets.content.manifest import MANIFEST, UNLABELLED_LAYOUT, Manifest
 
-    if not artifact.digest and ("mlflow" in artifact.custom or (artifact.type == FILE_TYPE and artifact.uri)):
-        if not artifact.uri:
-            raise NoData(f"{artifact.label} was registered with a source that only MLflow's client can resolve")
-        found = describe(artifact.uri, storage_options=options)
-        artifact = msgspec.structs.replace(artifact, uri=found.uri, digest=found.digest, custom=found.properties)
-    label = artifact.name or artifact.label
+    sources = None
+    if isinstance(found, Artifact):
+        artifact = with_digests(found, options)
+        uri, digest, properties, label = artifact.uri, artifact.digest, artifact.custom, found.name or found.label
+    else:
+        files, sources = list_selection(found, options)
+        if not files:
+            raise NoData(f"{found.label} has no files")
+        uri, digest, label = next(iter(sources.values())).uri + "/" * ("" not in files), "", found.label
+        properties = {MANIFEST: msgspec.to_builtins(Manifest(layout=UNLABELLED_LAYOUT, files=tuple(files.values())))}
     with progress_bar(f"downloading {label}") as progress:
         try:
             return download(
-                artifact.uri,
-                artifact.digest,
-                artifact.custom,
+                uri,
+                digest,
+                properties,
                 target=target,
                 label=label,
                 progress=progress,
                 storage_options=options,
+                locations=sources,
             )
         except NoData as error:
-            if not artifact.uri:
+            if not uri:
                 raise
             raise NoData(f"{error}. If the artifact root has moved, run `synod md relocate OLD NEW`") from None
 

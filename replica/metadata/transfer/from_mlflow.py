@@ -157,7 +157,7 @@ async def _import(job: ImportJob, source: MlflowSource) -> ImportReport:
     await runs.import_runs()
     await runs.link_parents()
     await experiments.remove_former_datasets()
-    await VersionImporter(job, baselines, registry, moves).import_versions()
+    await VersionImporter(job, baselines, registry, copier).import_versions()
     await traces.import_traces()
     await job.metadata.backend.merger.merge_idle(await job.metadata.revision())
     copier.finish()

@@ -7,7 +7,6 @@ from tests.model.rules.declaration import (
     FLAG,
     MODEL,
     MODEL_NAME,
-    RUN,
     TAG,
     TAG_VALUE,
     VERSION,
@@ -16,7 +15,7 @@ from tests.model.rules.declaration import (
     one_of,
     rule,
 )
-from tests.model.rules.runs import NATIVE_TAGS, artifact_uri, is_mlflow, tag_natively
+from tests.model.rules.runs import NATIVE_TAGS, is_mlflow, tag_natively
 from tests.model.world import accepted_if
 
 IS_PROMPT = {"key": "mlflow.prompt.is_prompt", "value": "true"}
@@ -35,7 +34,7 @@ def _named(version):
     return {"name": version.model.name, "version": str(version.number)}
 
 
-def _create_version(world, registered, content, run, request, **fields):
+def create_version(world, registered, content, run, request, **fields):
     created = world.mlflow("POST model-versions/create", name=registered.name, **request)["model_version"]
     version = world.model.add_version(registered.name, content, run, order=world.model.next_order(run), **fields)
     assert created["version"] == str(version.number)
@@ -58,20 +57,8 @@ def register_prompt(world, *, name):
         return False  # MLflow's client stops here
     text = model.new_content()
     request = {"source": "dummy-source", "tags": [IS_PROMPT, {"key": PROMPT_TEXT, "value": text.decode()}]}
-    _create_version(world, model.models[name], text, None, request, is_prompt=True)
+    create_version(world, model.models[name], text, None, request, is_prompt=True)
     return True
-
-
-@rule("POST model-versions/create", registered=PLAIN_MODEL, run=RUN, by_run=FLAG)
-def register_upload(world, *, registered, run, by_run):
-    """Upload a model into a run's artifacts, and register it, as clients before MLflow 3 do."""
-    model, content = world.model, world.model.new_content()
-    directory = f"model-{len(run.versions)}"
-    uri = f"{artifact_uri(world, run)}/{directory}"
-    world.console.artifact("PUT", f"{uri}/weights", content)
-    model.add_upload(run, f"{directory}/weights", content)
-    source = f"runs:/{run.mlflow_id}/{directory}" if by_run else uri
-    _create_version(world, registered, content, run, {"source": source, "run_id": run.mlflow_id})
 
 
 @rule(
@@ -90,7 +77,7 @@ def register_logged_model(world, *, registered, run, then_delete):
     world.console.artifact("PUT", f"{info['artifact_uri']}/weights", content)
     world.mlflow("PATCH logged-models/{model_id}", **logged, status="LOGGED_MODEL_READY")
     request = {"source": f"models:/{info['model_id']}", **logged}
-    _create_version(world, registered, content, run, request, logged_in=experiment)
+    create_version(world, registered, content, run, request, logged_in=experiment)
     if then_delete:
         world.mlflow("DELETE logged-models/{model_id}", **logged)
 
@@ -100,7 +87,7 @@ def copy_version(world, *, registered, original):
     """Create a version that shares the files of another."""
     run = next((run for run in world.model.runs if original in run.versions), None)
     request = {"source": f"models:/{original.model.name}/{original.number}"}
-    _create_version(world, registered, original.content, run, request, in_root=original.in_root)
+    create_version(world, registered, original.content, run, request, in_root=original.in_root, source=original.source)
 
 
 @rule("Metadata.publish", "md publish", also=["Metadata.draft"], name=MODEL_NAME)

@@ -4,7 +4,6 @@ from tests.model.records import CANCELED, COMPLETE, FAILED, RUNNING, set_tag
 from tests.model.rules.declaration import (
     EXPERIMENT,
     EXPERIMENT_NAME,
-    FILE_NAME,
     METRIC,
     PARAM,
     RUN,
@@ -139,26 +138,3 @@ def untag_run(world, *, via, run, name):
             world, via, run, name, None
         )
         set_tag(run, name, None)
-
-
-@rule("PUT artifacts/{path}", "POST upload-artifact", run=RUN, name=FILE_NAME)
-def upload_file(world, *, via, run, name):
-    content = world.model.new_content()
-    if "shadowed-file" in world.avoided:
-        name = name.replace(".pt", "-uploaded.pt")
-    if via == "POST upload-artifact":
-        world.console.upload(run.mlflow_id, name, content)
-    else:
-        world.console.artifact("PUT", f"{artifact_uri(world, run)}/{name}", content)
-    world.model.add_upload(run, name, content)
-
-
-@rule("DELETE artifacts/{path}", run=Pick(lambda model: [run for run in model.runs if run.files]))
-def delete_file(world, *, run):
-    """Delete all copies of a file. As in MLflow, deleting the source of a version would delete its bytes."""
-    name = run.files[0].name
-    if name.startswith("model-"):
-        return False
-    world.console.artifact("DELETE", f"{artifact_uri(world, run)}/{name}")
-    run.files = [file for file in run.files if file.name != name]
-    return True

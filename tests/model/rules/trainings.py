@@ -60,7 +60,7 @@ OWNER = Pick(lambda model: [each for each in model.processes if attempts.owns_ru
 @rule("synod.start_run", also=(*LOGGING, "Run.finish"), weight=4, **JOB, work=WORK, end=st.none() | END)
 def train(world, *, work, end, **job):
     """Start a job, which continues the run with its key if there is one. Without an ``end`` it goes on."""
-    return _train(world, _new_attempt(world, **job), work, end)
+    _train(world, _new_attempt(world, **job), work, end)
 
 
 @rule(
@@ -70,16 +70,13 @@ def train(world, *, work, end, **job):
 def requeue(world, *, earlier, work, end, **options):
     """Start a job again whose last attempt has left a spool, on that host or another."""
     job = {"name": earlier.name, "experiment": earlier.experiment, "key": earlier.key, "reopen": True}
-    return _train(world, _new_attempt(world, **job, **options), work, end)
+    _train(world, _new_attempt(world, **job, **options), work, end)
 
 
 def _train(world, attempt, work, end):
-    if not _avoids(world, attempt):
-        attempts.hand_over(world.model, attempt)
-        if _start(world, attempt, None, lambda: _start_run(world, attempt)):
-            _work(world, attempt, work, end)
-        return True
-    return False
+    attempts.hand_over(world.model, attempt)
+    if _start(world, attempt, None, lambda: _start_run(world, attempt)):
+        _work(world, attempt, work, end)
 
 
 @rule("synod.start_run", weight=3, **JOB, work=WORK, end=END)
@@ -140,8 +137,6 @@ def sync(world, *, attempt, whole_host):
     """Upload one spool or all of a host, and discard those that the store rejects."""
     model = world.model
     chosen = [each for each in model.spools if each is attempt or (whole_host and each.host == attempt.host)]
-    if any(_avoids(world, each) for each in chosen):
-        return False
     rejected = [each for each in chosen if not attempts.upload_spool(model, each)]
     with accepted_if(not rejected):
         world.cli("sync", world.spool(attempt.host) if whole_host else attempt.directory)
@@ -149,15 +144,6 @@ def sync(world, *, attempt, whole_host):
     for each in rejected:
         world.cli("sync", "--discard", each.directory)
         model.spools.remove(each)
-    return True
-
-
-def _avoids(world, attempt):
-    """Return True if the attempt's start would provoke a known fault."""
-    model = world.model
-    uploaded = [run.key for run in model.deleted_runs if any(file.uploaded for file in run.files)]
-    creates = attempt.run is None and attempts.find_keyed_run(model, attempt) is None
-    return "reused-key" in world.avoided and creates and (attempt.experiment, attempt.key) in uploaded
 
 
 def _new_attempt(world, *, key=None, step, **fields):

@@ -3,6 +3,7 @@
 import pytest
 
 from replica.metadata import AsyncMetadata, Referenced
+from replica.metadata.mlflow import MlflowStore
 from tests.support.space import contents, train
 from tests.unit.console.test_actions import form_key
 from tests.unit.metadata.space.test_interleavings import Interleaved
@@ -143,13 +144,13 @@ async def test_the_console_deletes_an_experiment_but_no_file_outside_its_root(co
     assert (contents(root), len(contents(tmp_path / "elsewhere"))) == ([b"weights"], 2)
 
 
-async def test_a_version_keeps_the_natively_logged_files_that_its_source_names(console, root):
+async def test_a_version_without_a_manifest_keeps_the_natively_logged_files_that_its_source_names(console, root):
     md = console.md
     async with md.execution("synod.run", context="exp") as run:
         weights, other = [await run.log_artifact(b"w", name) for name in ("model/weights", "model2")]
     run_id = f"{run.id:032x}"
     await api(console, "registered-models/create", name="m")
-    await api(console, "model-versions/create", name="m", source=f"runs:/{run_id}/model", run_id=run_id)
+    await MlflowStore(md, str(root)).registry.versions.create("m", f"runs:/{run_id}/model", run_id=run_id)  # as 0.4.0
     url = url_of(await api(console, "model-versions/get-download-uri", "GET", name="m", version="1"), "weights")
     await md.delete(other)
     assert (await console.get(url)).text == "w"

@@ -66,15 +66,22 @@ class RegistryReader:
     async def download_uri(self, name: str, number: str) -> str:
         """Return the URI of a version's files. Raises `MlflowError`."""
         revision = await self._db.revision()
-        _, version = await self.find_version(name, number, revision)
+        return await self.location((await self.find_version(name, number, revision))[1], revision)
+
+    async def location(self, version: Artifact, revision: int) -> str:
+        """Return the URI that a version records for MLflow's clients."""
         details = await self.details(version, revision)
         uri = details.storage_location or details.source
-        if uri.startswith("runs:/") and version.uri:
-            # The client would ask the run for its directory, and the run may have been deleted for good.
-            run = await self._db.get_key(self._db.keys.external(uri.split("/")[1]), revision)
-            if run is None and parse_path(version.uri):
+        if uri.startswith("runs:/") and parse_path(version.uri):
+            # The client would ask the run for its directory. It may have been deleted, and another may have its id.
+            run = await self._db.get_key(self._keys.external(uri.split("/")[1]), revision)
+            if run is None or not await self.is_output(version, int(run.value), revision):
                 return self._locations.to_mlflow(version.uri)
         return uri
+
+    async def is_output(self, version: Artifact, run: int, revision: int) -> bool:
+        """Return True if a version was registered from a run."""
+        return await self._db.get_key(self._keys.edge_at(run, EdgeCode.OUTPUTS, version.id), revision) is not None
 
     async def asset(self, name: str, revision: int) -> Asset:
         """Return the asset of a registered model. Raises `MlflowError`."""

@@ -19,6 +19,7 @@ from replica.metadata.mlflow.models.logged import LoggedModelStore
 from replica.metadata.mlflow.models.reader import RegistryReader
 from replica.metadata.mlflow.runs import RunStore
 from replica.metadata.mlflow.validation import LOCATION_CHARACTERS_MAX, require, validate_length
+from replica.metadata.model import Artifact
 
 HOST_SCHEMES: Final = frozenset({"ftp", "sftp", "hdfs", "viewfs", "http", "https", "r2", "b2", "abfss"})
 """Schemes that name a host to connect to, which MLflow's server refuses too."""
@@ -38,6 +39,10 @@ class Source(NamedTuple):
     """The real location of the files, or empty."""
     run_id: str | None
     model_id: str
+    proxied_path: str | None = None
+    """Where in the artifact root MLflow's clients address the files, if they do so through the proxy."""
+    original: Artifact | None = None
+    """The version that this one is a copy of."""
 
 
 class SourceResolver:
@@ -85,7 +90,7 @@ class SourceResolver:
             raise _refuse(uri, "a symbolic link leads out of the artifact root")
         if model_id and not run_id:
             run_id = (await self._logged.info(model_id, revision)).source_run_id
-        return Source(uri, storage, self._locations.to_native(files), run_id, model_id)
+        return Source(uri, storage, self._locations.to_native(files), run_id, model_id, proxied_path(files))
 
     async def _copy(self, uri: str, path: str, run_id: str | None, model_id: str, revision: int) -> Source:
         """Resolve ``models:/NAME/VERSION``, ``/STAGE``, ``/latest`` or ``@ALIAS``."""
@@ -95,7 +100,9 @@ class SourceResolver:
         _, version = await self._reader.find_version(original.name, original.version, revision)
         details = await self._reader.details(version, revision)
         storage, files = details.storage_location or details.source, version.uri
-        return Source(f"models:/{original.name}/{original.version}", storage, files, original.run_id, "")
+        return Source(
+            f"models:/{original.name}/{original.version}", storage, files, original.run_id, "", original=version
+        )
 
     async def _version(self, uri: str, path: str, revision: int) -> ModelVersion:
         name, slash, suffix = path.partition("/")

@@ -14,7 +14,12 @@ from replica.datasets.content.listing import list_files
 from replica.datasets.content.sources import Source, absolute_uri
 from replica.metadata.identifiers import PROXY
 from replica.metadata.mlflow.files import record_upload
+from replica.metadata.mlflow.manifests import complete_manifest
 from replica.metadata.mlflow.models.locations import Locations, is_inside, proxied_path
+from replica.metadata.model import Artifact
+from replica.metadata.storage.addresses import root_uri
+from replica.metadata.storage.database import PREFIX
+from replica.metadata.storage.file_paths import confined_directory
 from replica.metadata.transfer.mlflow.job import ImportJob, is_name
 from replica.metadata.transfer.mlflow.moves import MovedFiles
 
@@ -33,6 +38,9 @@ class ArtifactCopier:
         self.moves = moves
         self._job = job
         self.enabled = enabled
+        prefix = job.keys.prefix.decode()
+        self.directory = confined_directory(prefix) if enabled and prefix != PREFIX else ""
+        """Where the copies go. In a root that teams share, each reaches only its own directories."""
         self._theirs, self._ours = Locations(proxied_from), job.store.locations
         self._proxied_root = Source(absolute_uri(proxied_from)).path
         self._proxied_from = proxied_from
@@ -42,13 +50,13 @@ class ArtifactCopier:
     async def copy(self, uri: str, path: str) -> tuple[str, list[File]]:
         """Copy a directory, and return its URI from now on and its files.
 
-        A proxied directory keeps its URI. Any other goes to ``path`` in the root, if all of it can be copied.
+        It goes to ``path`` in `directory`, if all of it can be copied. Without that, a proxied one keeps its URI.
         """
         uri = self.moves.locate(uri)
         if not self.enabled or not uri:
             return uri, []
         proxied = proxied_path(uri) is not None
-        new_uri = uri if proxied else PROXY + path
+        new_uri = uri if proxied and not self.directory else PROXY + self.directory + path
         origin, target = self._theirs.to_native(uri), self._ours.to_native(new_uri)
         if not origin or not target or self._theirs.escapes(uri) or self._ours.escapes(new_uri):
             problem = "they are at a kind of location that cannot be copied"
@@ -92,9 +100,19 @@ class ArtifactCopier:
         """Record copied files as outputs of their run, as uploads through MLflow's API are."""
         known = await self._job.metadata.files(run) if files else {}
         for file in files:
-            if file.name not in known and is_name(file.name):
-                location = absolute_uri(Source(self._ours.to_native(uri)).child(file.name).uri)
+            location = absolute_uri(Source(self._ours.to_native(uri)).child(file.name).uri)
+            earlier = known.get(file.name)
+            has_moved = earlier and self.directory and earlier.digest == file.digest and earlier.uri != location
+            if is_name(file.name) and (earlier is None or has_moved):
                 await record_upload(self._job.metadata, run, file.name, location, file.digest)
+
+    async def record_manifest(self, version: Artifact) -> None:
+        """Give a version whose files were copied a manifest of them."""
+        if self.enabled and version.uri.endswith("/") and self._ours.to_mlflow(version.uri) != version.uri:
+            try:
+                await complete_manifest(self._job.backend, version.id, root_uri(self._job.store.artifacts))
+            except (ContentError, OSError) as error:
+                self._job.conflict(f"the model version {version.name} has no manifest: {error}")
 
 
 def _copy_directory(origin: Source, target: Source) -> tuple[list[File], int]:

@@ -179,7 +179,7 @@ class ExperimentImporter:
     def _location(self, row: Row) -> str:
         """Return where new runs keep their files. When the files are copied, that is the artifact root."""
         location = self._copier.moves.locate(row["artifact_location"])
-        return "" if self._copier.enabled and proxied_path(location) is None else location
+        return "" if self._copier.directory or (self._copier.enabled and proxied_path(location) is None) else location
 
     async def _set_location(self, here: Context, row: Row, *, first: bool) -> Context:
         """Set the location of an experiment that an earlier release imported, or whose files were moved or copied."""

@@ -10,6 +10,7 @@ from typing import Final
 from urllib.parse import unquote
 
 from replica.metadata.mlflow.models.locations import has_relative_part, proxied_path
+from replica.metadata.storage.file_paths import STORES
 from replica.metadata.traces.model import LOCATION_TAG
 from replica.metadata.transfer.mlflow.source import SourceDatabase
 
@@ -51,7 +52,9 @@ class MovedFiles:
 
 def has_moved(stored: str, present: str, recorded: object) -> bool:
     """Return True if the URI that an earlier import ``stored`` must follow files that were since moved or copied."""
-    return stored != present and proxied_path(stored) is None and (present != recorded or f"/{TRASH}/" in stored)
+    if (path := proxied_path(stored)) is not None:  # it follows only into a team's directory
+        return not path.startswith(f"{STORES}/") and (proxied_path(present) or "").startswith(f"{STORES}/")
+    return stored != present and (present != recorded or f"/{TRASH}/" in stored)
 
 
 def _artifact_uris(source: SourceDatabase) -> Iterator[str]:

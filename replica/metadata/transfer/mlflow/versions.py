@@ -22,10 +22,12 @@ from replica.metadata.model import (
     Context,
     Version,
 )
+from replica.metadata.objects.file_registry import MANIFEST
 from replica.metadata.storage.transaction import TransactionBuilder
+from replica.metadata.transfer.mlflow.artifacts import ArtifactCopier
 from replica.metadata.transfer.mlflow.baselines import Baselines, prefixed, select
 from replica.metadata.transfer.mlflow.job import ImportJob, fingerprint
-from replica.metadata.transfer.mlflow.moves import MovedFiles, has_moved
+from replica.metadata.transfer.mlflow.moves import has_moved
 from replica.metadata.transfer.mlflow.registry import RegistryImporter, alias_fields, description_tag, version_fields
 from replica.metadata.transfer.mlflow.source import Row, run_id_here
 
@@ -44,9 +46,10 @@ _VERSION_URI: Final = re.compile(r"models:/+([^/]+)/([0-9]{1,9})")
 class VersionImporter:
     """Imports versions with their stages and tags, and aliases."""
 
-    def __init__(self, job: ImportJob, baselines: Baselines, models: RegistryImporter, moves: MovedFiles) -> None:
+    def __init__(self, job: ImportJob, baselines: Baselines, models: RegistryImporter, copier: ArtifactCopier) -> None:
         self._job, self._backend, self._keys = job, job.backend, job.keys
-        self._baselines, self._models, self._moves = baselines, models, moves
+        self._baselines, self._models, self._moves = baselines, models, copier.moves
+        self._copier = copier
         self._registry = job.store.registry
 
     async def import_versions(self) -> None:
@@ -109,13 +112,15 @@ class VersionImporter:
         before, after = (each.storage_location or each.source for each in (stored, details))
         follows_run = after.startswith("runs:") and files not in {"", here.uri}
         if follows_run or has_moved(before, after, row["storage_location"] or row["source"]):
-            here = await job.rewrite(here, uri=files, custom=here.custom | mapping.details_property(details))
+            custom = {name: value for name, value in here.custom.items() if name != MANIFEST}
+            here = await job.rewrite(here, uri=files, digest="", custom=custom | mapping.details_property(details))
         await self._update(here, row, job.storable("model_version_tags", tags) | description_tag(job, row), fresh=fresh)
         if row["run_id"] and (run := await job.read(self._keys.external(run_id_here(row["run_id"])))) is not None:
             await job.link("output", int(run), here.id, "model")
         match = _MODEL_ID.search(str(row["source"]))
         if match and (logged := await job.read(self._keys.external(MODEL_PREFIX + match[1]))) is not None:
             await job.link("dependency", int(logged), here.id, "")
+        await self._copier.record_manifest(here)
         return here
 
     async def _update(self, here: Artifact, row: Row, tags: dict[str, str], *, fresh: bool) -> None:

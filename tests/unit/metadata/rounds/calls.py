@@ -221,6 +221,7 @@ WRITES = {
     "unarchive": Call(1, 2, 3, lambda s: s.md.unarchive(s.archived)),
     "purge": Call(1, 3, 6, lambda s: s.md.purge(s.archived)),
     "alias": Call(1, 2, 4, lambda s: s.md.alias("production", s.version)),
+    "protect_versions": Call(1, 2, 2, lambda s: s.md.protect_versions()),
     "set_stage": Call(1, 12, 13, lambda s: s.md.set_stage(s.version, "Production")),
     "rollback": Call(2, 9, 14, lambda s: s.md.rollback(s.moved)),
     "log_metrics": Call(1, 1, 1, lambda s: s.md.log_metrics(s.failed, {"loss": [(0, 1.0)]})),

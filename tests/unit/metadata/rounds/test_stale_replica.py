@@ -112,7 +112,7 @@ REJECTED = {
     "load": ("project", delete("project"), NotFound),
 }
 
-WHOLE_STORE = {"reap", "gc", "upgrade", "relocate", "check_files", "backup", "restore"}
+WHOLE_STORE = {"protect_versions", "reap", "gc", "upgrade", "relocate", "check_files", "backup", "restore"}
 """Calls that name no object, and so have none to be rejected for."""
 
 

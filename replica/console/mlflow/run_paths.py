@@ -1,0 +1,98 @@
+"""Which run or version a path of the artifact proxy belongs to, and where an upload to it is stored."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from typing import Final, NamedTuple
+
+from replica.console.artifacts.root import ArtifactRoot, check_path, join
+from replica.console.artifacts.scope import ArtifactScope
+from replica.datasets.content.listing import RESERVED_PREFIX
+from replica.metadata import Artifact, Execution
+from replica.metadata.lifecycle.run_directories import RunDirectory, private_directory, read_run_directory
+from replica.metadata.mlflow.errors import MlflowError, invalid, not_found
+from replica.metadata.mlflow.files import upload_id
+from replica.metadata.mlflow.store import MlflowStore
+from replica.metadata.model import MODEL_TYPE
+
+VERSION_DIRECTORY: Final = f"{RESERVED_PREFIX}version-"
+"""With a version's id, a directory that has exactly its files, whatever its run has logged since."""
+
+_VERSION_PATH: Final = re.compile(rf"{re.escape(VERSION_DIRECTORY)}([0-9]{{1,18}})(?:/(.*))?", re.DOTALL)
+_RUN_PATH: Final = re.compile(r"(?P<directory>(?:.*?/)?(?P<run>[0-9a-f]{32})/artifacts)(?:/(?P<name>.*))?", re.DOTALL)
+_PRIVATE_PATH: Final = re.compile(r"(stores/[^/]+/([0-9]{1,18})/[0-9a-f]{32}/artifacts)/(.+)", re.DOTALL)
+
+
+class RunPath(NamedTuple):
+    """A path below a run's artifact URI."""
+
+    run: int
+    directory: RunDirectory
+    name: str
+    """The path in the run's tree."""
+
+
+class ProxyPaths:
+    """Interprets the paths of one request, as of a revision."""
+
+    def __init__(self, root: ArtifactRoot, store: MlflowStore, revision: int) -> None:
+        self._root, self._store, self._backend, self._revision = root, store, store.metadata.backend, revision
+        self.scope = ArtifactScope(root, self._backend, revision)
+
+    async def run_of(self, path: str) -> RunPath | None:
+        """Return the run whose artifact URI holds a path."""
+        if (match := _RUN_PATH.fullmatch(path)) is None:
+            return None
+        try:
+            run = await self._store.runs.resolve(match["run"], self._revision)
+        except MlflowError:
+            return None
+        directory = await read_run_directory(self._backend, run, self._revision)
+        is_own = self._root.path_of(directory.uri) == match["directory"]
+        return RunPath(run.id, directory, match["name"] or "") if is_own else None
+
+    async def private_run_of(self, path: str) -> tuple[int, str]:
+        """Return the run whose private directory holds a path, and the name in it; otherwise 0 and an empty name."""
+        if match := _PRIVATE_PATH.fullmatch(path):
+            identity, store = int(match[2]), await self._backend.files.identity.read()
+            if match[1] == private_directory(store, identity):
+                (run,) = await self._backend.reader.read_stored([identity], self._revision)
+                return (identity, match[3]) if isinstance(run, Execution) else (0, "")
+        return 0, ""
+
+    async def private_path(self, owner: RunPath) -> str:
+        """Return the place of a path in its run's private directory."""
+        return join(private_directory(await self._backend.files.identity.ensure(), owner.run), owner.name)
+
+    async def is_recorded(self, owner: RunPath, stored: str) -> bool:
+        """Return True if the run has an artifact for its upload to a path of the root."""
+        key = self._backend.keys.external(upload_id(owner.run, owner.name, self._root.uri_of(stored)))
+        return await self._backend.db.get_key(key, self._revision) is not None
+
+    async def stored_path(self, owner: RunPath, path: str) -> str:
+        """Return where an upload to a run's path is stored. A file that was stored at that path stays there."""
+        is_usable = owner.directory.is_exclusive and not self.scope.is_hidden_from_team(path)
+        if (is_usable and await self.scope.allows(path, write=True)) or await self.is_recorded(owner, path):
+            return path
+        return await self.private_path(owner)
+
+    async def version_of(self, path: str) -> tuple[Artifact, str] | None:
+        """Return the version whose `VERSION_DIRECTORY` holds a path, and the name in it. Raises `MlflowError`."""
+        if (match := _VERSION_PATH.fullmatch(path)) is None:
+            return None
+        (version,) = await self._backend.reader.read_stored([int(match[1])], self._revision)
+        if not isinstance(version, Artifact) or version.type != MODEL_TYPE or not version.uri:
+            raise not_found(f"The model version {match[1]} was deleted.")
+        return version, check_path(match[2] or "")
+
+    async def version_path(self, version: Artifact, name: str) -> str:
+        """Return the path in the root of a version's file. Raises `MlflowError`."""
+        if (top := self._root.path_of(version.uri)) is None:
+            raise invalid(f"The files of {version.name} are at {version.uri}, outside this server's artifact root.")
+        await self.scope.require(top)
+        if (entry := await asyncio.to_thread(self._root.stat, top)) is None or entry.is_directory:
+            return join(top, name)
+        if name != entry.name:
+            raise invalid(f"{version.name} is the one file {entry.name!r}. Nothing was changed.")
+        return top

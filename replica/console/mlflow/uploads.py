@@ -1,0 +1,256 @@
+"""The writing side of the artifact proxy: uploads and deletions, with the records and manifests that follow them."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from replica.client.errors import SynodError
+from replica.console.artifacts.root import ArtifactRoot, Entry, PendingFile, check_path, join
+from replica.console.artifacts.tree import RunTrees
+from replica.console.mlflow.hashing import BlockHasher, DigestTasks
+from replica.console.mlflow.run_paths import VERSION_DIRECTORY, ProxyPaths, RunPath
+from replica.datasets.content.digests import digest_file
+from replica.datasets.content.errors import NoData
+from replica.datasets.content.sources import STREAM_BYTES, Source
+from replica.metadata import Artifact
+from replica.metadata.assets.file_tree import is_within, relative_name
+from replica.metadata.backend import Backend
+from replica.metadata.errors import WrongState
+from replica.metadata.mlflow.file_locks import FileLock, UploadTarget
+from replica.metadata.mlflow.files import forget_files, require_write_access
+from replica.metadata.mlflow.manifests import follow_deletion, model_type_number, read_holders, require_mutable
+from replica.metadata.mlflow.models.versions import SOURCE_ROLE
+from replica.metadata.mlflow.store import MlflowStore
+from replica.metadata.objects.file_registry import Content
+from replica.metadata.storage.file_paths import FilePath, parse_path
+from replica.metadata.storage.keys import EdgeCode, trailing_id, type_prefix
+from replica.metadata.storage.transaction import TransactionBuilder
+
+DIGEST_WAIT_S: Final = 5.0
+"""How long a request waits for stored files to be read for their digests. A longer read continues in the background."""
+
+_LOG: Final = logging.getLogger(__name__)
+
+
+class ArtifactUploads:
+    """Changes files on behalf of a client, within its `ArtifactScope`."""
+
+    def __init__(self, trees: RunTrees, digests: DigestTasks) -> None:
+        self._root, self._trees, self._digests = trees.root, trees, digests
+
+    async def upload(self, store: MlflowStore, path: str, body: AsyncIterator[bytes], size: int | None = None) -> None:
+        """Write a file atomically as it arrives."""
+        upload, buffer = self.begin(store, path), bytearray()
+        async for chunk in body:
+            buffer += chunk
+            if len(buffer) >= STREAM_BYTES:
+                break
+        else:  # a small file needs no check before its transfer, which saves a round
+            await upload.replace(partial(_write_file, self._root, buffer))
+            return
+        file = _HashedFile(await asyncio.to_thread(self._root.create, await upload.check(), size), size)
+        try:
+            async for chunk in body:
+                if len(buffer) >= STREAM_BYTES:
+                    await asyncio.to_thread(file.write, buffer)
+                    buffer = bytearray()
+                buffer += chunk
+            await asyncio.to_thread(file.write, buffer)
+            await upload.replace(lambda _: file.commit())
+        finally:
+            await asyncio.shield(asyncio.to_thread(file.discard))
+
+    def begin(self, store: MlflowStore, path: str) -> Upload:
+        """Return the upload to a path that a client has named."""
+        if not path.startswith(VERSION_DIRECTORY):
+            path = check_path(path)
+        return Upload(self._root, store, self._digests, path)
+
+    async def delete(self, store: MlflowStore, path: str) -> None:
+        """Delete a file or a directory. Files that a training has logged are left to garbage collection."""
+        backend, revision = store.metadata.backend, await require_write_access(store.metadata)
+        paths = ProxyPaths(self._root, store, revision)
+        found = await paths.version_of(path)
+        path = await paths.version_path(*found) if found else check_path(path)
+        if (owner := await paths.run_of(path)) is not None:
+            stored = await self._stored_paths(paths, backend, owner, path, revision)
+            run, name = owner.run, owner.name
+        else:
+            stored, (run, name) = [path], await paths.private_run_of(path)
+            is_above_groups = parse_path(f"/{path}") is None and await self._is_directory(path)
+            if is_above_groups and await backend.db.get_key(backend.keys.protection, revision):
+                raise WrongState(f"the store protects its versions, which {path!r} may hold. Nothing was deleted")
+        for each in stored:
+            await paths.scope.require(each, write=True)
+        groups = [group for each in stored if (group := parse_path(self._root.uri_of(each)))]
+        reading = TransactionBuilder(backend.db, reading=True, revision=revision)
+        held = [group for group in groups if await _check_deletion(backend, reading, group)]
+        if run:
+            await forget_files(store.metadata, run, name, revision)
+        for group in held:
+            await backend.db.transact("delete files", partial(_follow_deletion, backend, group), reading=True)
+        for each in stored:
+            await asyncio.to_thread(self._root.delete, each)
+
+    async def _stored_paths(
+        self, paths: ProxyPaths, backend: Backend, owner: RunPath, path: str, revision: int
+    ) -> list[str]:
+        """Return the paths in the root that hold a run's uploads at or below one of its paths."""
+        tree = await self._trees.read(backend, owner.run, owner.directory, revision)
+        for layer, _ in tree.logged_at(owner.name):
+            if not is_within(layer.name, owner.name) and layer.uri.endswith("/"):
+                top = self._root.path_of(layer.uri)
+                if top and await self._stat(join(top, relative_name(owner.name, layer.name))):
+                    raise WrongState(f"{owner.name!r} was logged as a part of {layer.name!r}: delete that directory")
+        stored = [] if tree.is_plain else [await paths.private_path(owner)]
+        if not owner.directory.is_exclusive:  # another run's files may lie beside its own
+            top = path.removesuffix(owner.name).removesuffix("/")
+            logged = [mount for mount in tree.logged_at(owner.name) if is_within(mount.layer.name, owner.name)]
+            return stored + [each for layer, each in logged if each is not None and each == join(top, layer.name)]
+        is_needed = await paths.scope.allows(path, write=True) or await self._stat(path)
+        return [*stored, path] if is_needed else stored
+
+    async def _stat(self, path: str) -> Entry | None:
+        return await asyncio.to_thread(self._root.stat, path)
+
+    async def _is_directory(self, path: str) -> bool:
+        return (entry := await self._stat(path)) is not None and entry.is_directory
+
+
+class Upload:
+    """One upload of a file."""
+
+    def __init__(
+        self, root: ArtifactRoot, store: MlflowStore, digests: DigestTasks, path: str, *, is_copy: bool = False
+    ) -> None:
+        self._root, self._store, self._digests, self._path, self._is_copy = root, store, digests, path, is_copy
+        self._backend = store.metadata.backend
+        self._lock = FileLock(self._backend, self._choose)
+        self._stored = ""
+        """Where in the root the file goes."""
+        self._copies: dict[str, Artifact] = {}
+        """The versions that get a copy of it, by the path of the copy."""
+
+    async def check(self) -> str:
+        """Raise the errors that are known before the transfer, and return where in the root the file goes."""
+        await self._lock.check()
+        return self._stored
+
+    async def replace(self, write: Callable[[str], Content | None], wait_s: float | None = DIGEST_WAIT_S) -> None:
+        """Call ``write`` with the file's path in the root, and record the content that it returns, or else reads."""
+        await self._lock.acquire()
+        # A lock that a cancelled request left behind would delay the client's next attempt.
+        await asyncio.shield(self._replace(write, wait_s))
+
+    async def _replace(self, write: Callable[[str], Content | None], wait_s: float | None) -> None:
+        try:
+            async with self._lock.renewed():
+                content = await asyncio.to_thread(write, self._stored)
+            is_unread = await self._lock.release(content, is_stored=True)
+        except Exception:
+            with suppress(SynodError):
+                if await self._lock.release(None, is_stored=False):
+                    await self._digests.run(self._record_digest(), self._stored, wait_s)
+            raise
+        if is_unread:
+            await self._digests.run(self._record_digest(), self._stored, wait_s)
+        for path in self._copies:
+            upload = Upload(self._root, self._store, self._digests, path, is_copy=True)
+            await upload.replace(partial(copy_file, self._root, self._stored))
+
+    async def _record_digest(self) -> None:
+        with suppress(NoData):
+            if await asyncio.to_thread(self._root.stat, self._stored):  # which follows no link out of the root
+                source = Source(self._root.uri).child(self._stored)
+                file = await asyncio.to_thread(digest_file, source, "", content_defined=False)
+                await self._lock.record_digest(Content(file.size, file.digest, file.packed))
+
+    async def _choose(self, txn: TransactionBuilder) -> UploadTarget:
+        paths = ProxyPaths(self._root, self._store, txn.revision)
+        found = await paths.version_of(self._path)
+        stored = await paths.version_path(*found) if found else check_path(self._path)
+        owner = await paths.run_of(stored)
+        run, name = (owner.run, owner.name) if owner else await paths.private_run_of(stored)
+        if found or self._is_copy:
+            name = ""
+        elif owner is not None and name:
+            stored = await paths.stored_path(owner, stored)
+        await paths.scope.require(stored, write=True)
+        await asyncio.to_thread(self._root.check_new_file, stored)
+        self._stored, self._copies = stored, await self._find_copies(txn, paths, run, name) if name else {}
+        self._copies.pop(stored, None)
+        return UploadTarget(self._root.uri_of(stored), run, name, tuple(self._copies.values()))
+
+    async def _find_copies(
+        self, txn: TransactionBuilder, paths: ProxyPaths, run: int, name: str
+    ) -> dict[str, Artifact]:
+        """Find the versions that were registered from a run's path, and keep its file elsewhere."""
+        backend, copies = self._backend, {}
+        if (number := await model_type_number(backend, txn)) is None:
+            return {}
+        for edge in await txn.get_prefix(type_prefix(backend.keys.edges_of(run, EdgeCode.OUTPUTS), number)):
+            role = edge.value.decode()
+            if role.startswith(SOURCE_ROLE) and is_within(name, source := role.removeprefix(SOURCE_ROLE)):
+                version = await backend.assets.read_artifact(txn, trailing_id(edge.key))
+                top, inner = self._root.path_of(version.uri), relative_name(name, source)
+                if top is not None and await paths.scope.allows(top, write=True):
+                    if bool(inner) == version.uri.endswith("/"):
+                        copies[join(top, inner)] = version
+                elif version.uri:
+                    _LOG.warning("%s keeps its file %r, because %s is out of reach", version.name, name, version.uri)
+        return copies
+
+
+class _HashedFile:
+    """A `PendingFile` that also computes its block digests."""
+
+    def __init__(self, file: PendingFile, size: int | None) -> None:
+        self._file, self._blocks = file, BlockHasher(size)
+        self.discard = file.discard
+
+    def write(self, chunk: bytes | bytearray) -> None:
+        self._file.write(chunk)
+        self._blocks.update(chunk)
+
+    def commit(self) -> Content:
+        return self._blocks.content(self._file.commit())
+
+
+def _write_file(root: ArtifactRoot, content: bytearray, path: str) -> Content:
+    file = _HashedFile(root.create(path, len(content)), len(content))
+    try:
+        file.write(content)
+        return file.commit()
+    finally:
+        file.discard()
+
+
+def copy_file(root: ArtifactRoot, origin: str, target: str) -> Content:
+    """Copy a file within the root, and return the content of the copy. Blocks."""
+    source, size = root.open(origin)
+    with source:
+        source.seek(0)
+        file = _HashedFile(root.create(target, size), size)
+        try:
+            while chunk := source.read(STREAM_BYTES):
+                file.write(chunk)
+            return file.commit()
+        finally:
+            file.discard()
+
+
+async def _check_deletion(backend: Backend, txn: TransactionBuilder, path: FilePath) -> bool:
+    """Return True if manifests have to follow the deletion of a path. Raises `WrongState` if they must not."""
+    holders = await read_holders(backend, txn, path)
+    await require_mutable(backend, txn, [holder.artifact for holder in holders])
+    return bool(holders)
+
+
+async def _follow_deletion(backend: Backend, path: FilePath, txn: TransactionBuilder) -> None:
+    for holder in await read_holders(backend, txn, path):
+        await follow_deletion(backend, txn, holder, path)

@@ -1,0 +1,221 @@
+"""Gives a version that MLflow's client registers a manifest, and one directory that holds exactly its files.
+
+That is the directory in which they already are, whichever API logged them. Only a source that mixes several uploads is
+copied, to a new one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import uuid
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from replica.console.artifacts.root import check_path, join
+from replica.console.artifacts.tree import Mount, RunTrees, list_sizes
+from replica.console.mlflow.hashing import DigestTasks
+from replica.console.mlflow.registry import CreateVersion
+from replica.console.mlflow.run_paths import ProxyPaths, RunPath
+from replica.console.mlflow.uploads import DIGEST_WAIT_S, copy_file
+from replica.datasets.content.errors import UnsafeName
+from replica.datasets.content.manifest import MANIFEST, File
+from replica.metadata.assets.file_tree import LOWEST, Layer, PlacedFile, merge_layers
+from replica.metadata.assets.stored_files import map_in_threads
+from replica.metadata.mlflow.errors import invalid
+from replica.metadata.mlflow.manifests import (
+    complete_manifest,
+    read_files,
+    read_registrations,
+    to_entry,
+    write_manifest,
+)
+from replica.metadata.mlflow.models.sources import Source
+from replica.metadata.mlflow.models.versions import SOURCE_ROLE, VersionFiles
+from replica.metadata.mlflow.store import MlflowStore
+from replica.metadata.objects.file_registry import Registration, lists_files
+from replica.metadata.space.released import read_deleted
+from replica.metadata.storage.file_paths import parse_path, upload_directory
+from replica.metadata.storage.keys import LAYOUT_3
+from replica.metadata.storage.transaction import TransactionBuilder
+
+CONDITIONAL_ATTEMPTS: Final = 3
+"""After that many, a registration no longer waits for a pause in the run's uploads, and reads its files afterwards."""
+
+
+class _CopyNeeded(Exception):
+    """No directory holds exactly the files of the source."""
+
+    def __init__(self, run: int, role: str, files: dict[str, tuple[str, File]]) -> None:
+        super().__init__()
+        self.run, self.role, self.files = run, role, files
+
+
+async def create_version(trees: RunTrees, digests: DigestTasks, store: MlflowStore, request: CreateVersion) -> object:
+    """Handle ``model-versions/create``."""
+    finder, versions, fields = _SourceFiles(trees, store), store.registry.versions, msgspec.structs.asdict(request)
+    try:
+        created = await versions.create(**fields, find_files=finder.find)
+    except _CopyNeeded as needed:
+        await finder.copy(needed)  # between two transactions, so that other registrations do not wait for it
+        created = await versions.create(**fields, find_files=finder.find)
+    if finder.has_pending_files:
+        backend = store.metadata.backend
+        _, version = await store.registry.reader.find_version(created.name, created.version, backend.db.newest_revision)
+        await digests.run(complete_manifest(backend, version.id, trees.root.uri), version.uri, DIGEST_WAIT_S)
+    return {"model_version": created}
+
+
+class _SourceFiles:
+    """Finds the files of one new version."""
+
+    def __init__(self, trees: RunTrees, store: MlflowStore) -> None:
+        self._root, self._trees, self._store, self._backend = trees.root, trees, store, store.metadata.backend
+        self._attempts = 0
+        self._copied: tuple[VersionFiles, list[File]] | None = None
+        self._registrations: dict[str, dict[str, Registration]] = {}
+        """By the directory of their group, as of the current attempt."""
+        self.has_pending_files = False
+
+    async def find(self, txn: TransactionBuilder, source: Source) -> VersionFiles:
+        """Return the files at a source. Raises `_CopyNeeded` and `MlflowError`."""
+        self._attempts, self._registrations, self.has_pending_files = self._attempts + 1, {}, False
+        if self._copied is not None:
+            return await self._with_manifest(txn, *self._copied)
+        try:
+            path = check_path(source.proxied_path or "")
+        except UnsafeName:
+            path = ""
+        if not source.files or parse_path(f"/{path}") is None or self._backend.db.layout < LAYOUT_3:
+            return VersionFiles(source.files)  # no upload could find the version, to keep its manifest current
+        paths = ProxyPaths(self._root, self._store, txn.revision)
+        owner = await paths.run_of(path)
+        if owner is None and not await paths.scope.allows(path):
+            return VersionFiles(source.files)
+        tree = owner and await self._trees.read(self._backend, owner.run, owner.directory, txn.revision)
+        mounts = tree.logged_at(owner.name) if owner and tree else []
+        name, role = (owner.name, SOURCE_ROLE + owner.name) if owner else ("", "model")
+        if inherited := await self._inherit(txn, mounts, name):
+            return inherited._replace(role=role)
+        has_directory = (owner is None or owner.directory.is_layer) and await paths.scope.allows(path)
+        files = await self._list(txn, paths, path if has_directory else None, name, mounts)
+        uri = await self._directory_of(files) if files else await self._empty_directory(paths, owner, path)
+        if uri is None:
+            raise _CopyNeeded(owner.run if owner else 0, role, files)
+        self.has_pending_files = self._attempts > CONDITIONAL_ATTEMPTS or not all(f.digest for _, f in files.values())
+        if self._root.path_of(uri) == path:
+            is_patched_in_place = owner is None or await paths.stored_path(owner, join(path, "new")) == join(
+                path, "new"
+            )
+            found = VersionFiles(uri, role="model" if is_patched_in_place else role)
+        else:
+            found = VersionFiles(uri, storage_location=self._store.locations.to_mlflow(uri), role=role)
+        return await self._with_manifest(txn, found, [file for _, file in files.values()])
+
+    async def _with_manifest(self, txn: TransactionBuilder, found: VersionFiles, files: Sequence[File]) -> VersionFiles:
+        group = parse_path(found.uri)
+        assert group is not None
+        digest, manifest = await write_manifest(self._backend, txn, found.uri, group, files)
+        return found._replace(digest=digest, manifest=manifest)
+
+    async def _inherit(self, txn: TransactionBuilder, mounts: Sequence[Mount], name: str) -> VersionFiles | None:
+        """Return the files of what a training has logged outside the root, if that is the source."""
+        if [(layer.name, path) for layer, path in mounts] != [(name, None)]:
+            return None
+        logged = await self._backend.assets.read_artifact(txn, mounts[0].layer.id)
+        if not lists_files(logged):
+            return None
+        return VersionFiles(logged.uri, logged.digest, logged.custom[MANIFEST], storage_location=logged.uri)
+
+    async def _list(
+        self, txn: TransactionBuilder, paths: ProxyPaths, directory: str | None, name: str, mounts: Sequence[Mount]
+    ) -> dict[str, tuple[str, File]]:
+        """Return each file at a name of the tree, with its path in the root. ``directory`` is the lowest layer's."""
+        contents: list[tuple[Layer, Sequence[File]]] = []
+        stored: dict[Layer, str] = {}
+        for layer, path in mounts:
+            if path is None or not await paths.scope.allows(path):
+                raise invalid(
+                    f"The source includes {layer.name!r}, which is at {layer.uri}, where this server cannot read it. "
+                    "No version was created: log it into the server's artifact root."
+                )
+            contents.append((layer, await self._list_logged(txn, layer, path)))
+            stored[layer] = path
+        if directory is not None:
+            await self._read_registrations(txn, directory)
+            is_deleted = await read_deleted(self._store.metadata, self._root.uri_of(directory), txn.revision)
+            recorded = set(stored.values())
+            for inner in await asyncio.to_thread(list_sizes, self._root, directory):
+                if (path := join(directory, inner)) not in recorded and not is_deleted(inner):
+                    layer = Layer(join(name, inner), LOWEST, "a file")
+                    contents.append((layer, [await self._entry(txn, path)]))
+                    stored[layer] = path
+        merged: dict[str, PlacedFile] = merge_layers(name, contents)
+        return {each: (join(stored[layer], inner), file) for each, (file, layer, inner) in merged.items()}
+
+    async def _list_logged(self, txn: TransactionBuilder, layer: Layer, path: str) -> Sequence[File]:
+        group = parse_path(self._root.uri_of(path))
+        if group is None or group.kind != "mlflow":
+            logged = await self._backend.assets.read_artifact(txn, layer.id)
+            if group is not None and lists_files(logged):
+                return await asyncio.to_thread(read_files, logged, group)
+        if not layer.uri.endswith("/"):
+            return [await self._entry(txn, path)]
+        return [to_entry(name, None) for name in await asyncio.to_thread(list_sizes, self._root, path)]
+
+    async def _entry(self, txn: TransactionBuilder, path: str) -> File:
+        """Return the entry of an upload, which is pending unless its registration has its content."""
+        group = parse_path(self._root.uri_of(path))
+        registration = (await self._read_registrations(txn, path)).get(group.inner) if group else None
+        is_current = self._attempts <= CONDITIONAL_ATTEMPTS
+        return to_entry(path.rpartition("/")[2], registration.content if registration and is_current else None)
+
+    async def _read_registrations(self, txn: TransactionBuilder, path: str) -> dict[str, Registration]:
+        if (group := parse_path(self._root.uri_of(path))) is None or self._attempts > CONDITIONAL_ATTEMPTS:
+            return {}
+        if group.directory not in self._registrations:
+            items = await txn.get_prefix(self._backend.keys.file_records_of(group.group)[0])
+            self._registrations[group.directory] = read_registrations(items, group.directory)
+        return self._registrations[group.directory]
+
+    async def _directory_of(self, files: dict[str, tuple[str, File]]) -> str | None:
+        """Return the URI of the file, or of the directory that holds exactly these files, if there is one."""
+        name, (path, _) = next(iter(files.items()))
+        top = path.removesuffix(name).removesuffix("/")
+        group = parse_path(f"/{top}")
+        if group is None or group.kind == "legacy" or any(join(top, name) != path for name, (path, _) in files.items()):
+            return None
+        sizes = await asyncio.to_thread(list_sizes, self._root, top)
+        if missing := [path for name, (path, _) in files.items() if name not in sizes]:
+            raise invalid(f"The file {self._root.uri_of(missing[0])} is missing. No version was created: log it again.")
+        for name, (path, file) in files.items():
+            if file.digest and file.size != sizes[name] and group.kind == "mlflow":  # written without the proxy
+                files[name] = path, to_entry(file.name, None)
+        return self._root.uri_of(top) + "/" * ("" not in files) if len(sizes) == len(files) else None
+
+    async def _empty_directory(self, paths: ProxyPaths, owner: RunPath | None, path: str) -> str:
+        """Return the URI at which later uploads to a source are stored."""
+        return self._root.uri_of(await paths.stored_path(owner, path) if owner else path) + "/"
+
+    async def copy(self, needed: _CopyNeeded) -> None:
+        """Copy the files to a new upload, which `find` then returns."""
+        upload = f"m-{uuid.uuid4().hex}"
+        directory = join(upload_directory(await self._backend.files.identity.ensure(), needed.run, upload), "model")
+
+        def copy_entry(item: tuple[str, File]) -> File:
+            origin, file = item
+            content = copy_file(self._root, origin, join(directory, file.name))
+            is_replaceable = getattr(parse_path(f"/{origin}"), "kind", "") == "mlflow"
+            if file.digest not in {"", content.digest} and not is_replaceable:
+                raise invalid(f"The file {self._root.uri_of(origin)} is damaged. No version was created: log it again.")
+            return to_entry(file.name, content, executable=file.executable)
+
+        files = await map_in_threads(copy_entry, list(needed.files.values()))
+        uri = (
+            self._root.uri_of(join(directory, files[0].name))
+            if "" in needed.files
+            else self._root.uri_of(directory) + "/"
+        )
+        location = self._store.locations.to_mlflow(uri)
+        self._copied = VersionFiles(uri, storage_location=location, role=needed.role, upload_id=upload), files

@@ -1,0 +1,96 @@
+"""The rule that makes one tree of a run's files, whichever API logged them. No I/O.
+
+Each logged file or directory is a *layer* at its name. Later layers lie on top of earlier ones: one replaces another of
+the same name, a directory merges with what was logged inside it, and a name is either a file or a directory.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from msgspec.structs import replace
+
+from replica.metadata.model import Artifact
+from replica.metadata.storage.file_paths import enclosing_paths
+
+if TYPE_CHECKING:
+    from replica.datasets.content.manifest import File
+
+LOWEST: Final = (-1, -1)
+"""The order of the files in a run's directory that have no artifact."""
+
+
+class Layer(NamedTuple):
+    """A logged file or directory."""
+
+    name: str
+    order: tuple[int, int]
+    """The time and the revision at which it was logged."""
+    uri: str
+    """Ends with a slash for a directory. Empty if it was purged."""
+    id: int = 0
+
+
+class PlacedFile(NamedTuple):
+    """A file of a tree, and the layer that holds it."""
+
+    file: File
+    layer: Layer
+    inner: str
+    """Its name in the layer; empty if the layer is this file."""
+
+
+def to_layer(artifact: Artifact) -> Layer:
+    """Return the layer of a run's file."""
+    return Layer(artifact.name or "", (artifact.create_time_ms, artifact.created), artifact.uri, artifact.id)
+
+
+def is_within(path: str, directory: str) -> bool:
+    """Return True if a relative path is a directory's, or lies below it."""
+    return not directory or f"{path}/".startswith(f"{directory}/")
+
+
+def overlap(first: str, second: str) -> bool:
+    """Return True if one of two relative paths is, or holds, the other."""
+    return is_within(first, second) or is_within(second, first)
+
+
+def relative_name(path: str, directory: str) -> str:
+    """Return the name of a path within a directory; empty for the directory itself."""
+    return path[len(directory) :].removeprefix("/")
+
+
+def visible_layers(layers: Iterable[Layer]) -> list[Layer]:
+    """Return the layers that no later one hides, the latest first."""
+    names: set[str] = set()
+    files: set[str] = set()
+    parents: set[str] = set()
+    visible = []
+    for layer in sorted(layers, key=lambda layer: layer.order, reverse=True):
+        is_file, above = not layer.uri.endswith("/"), enclosing_paths(layer.name)[:-1]
+        if layer.name not in names and files.isdisjoint(above) and not (is_file and layer.name in parents):
+            visible.append(layer)
+        names.add(layer.name)
+        parents.update(above)
+        if is_file and layer.uri and layer.name:
+            files.add(layer.name)
+    return visible
+
+
+def merge_layers(path: str, contents: Iterable[tuple[Layer, Sequence[File]]]) -> dict[str, PlacedFile]:
+    """Return the files at or below a path, given the files of visible layers. A file at the path has an empty name."""
+    candidates: list[Layer] = []
+    placed: list[PlacedFile] = []
+    for layer, files in contents:
+        for file in files:
+            inner = file.name if layer.uri.endswith("/") else ""
+            if overlap(name := f"{layer.name}/{inner}".strip("/"), path):
+                candidates.append(Layer(name, layer.order, "a file", len(placed)))
+                placed.append(PlacedFile(file, layer, inner))
+    merged = {}
+    for winner in sorted(visible_layers(candidates), key=lambda winner: winner.name.split("/")):
+        if is_within(winner.name, path):
+            name, found = relative_name(winner.name, path), placed[winner.id]
+            merged[name] = found._replace(file=replace(found.file, name=name or path.rpartition("/")[2]))
+    return merged

@@ -1,0 +1,67 @@
+"""The store's setting that keeps MLflow's clients from changing the files of versions."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from replica.metadata.batching import batched
+from replica.metadata.errors import InvalidValue, WrongState
+from replica.metadata.model import MODEL_TYPE
+from replica.metadata.objects.file_registry import reference_of
+from replica.metadata.objects.types import TypeCatalog
+from replica.metadata.storage.codec import decode_object
+from replica.metadata.storage.database import Database
+from replica.metadata.storage.keys import LAYOUT_3
+from replica.metadata.storage.transaction import TransactionBuilder
+
+BATCH_VERSIONS: Final = 32
+
+
+class VersionProtection:
+    """Reads and changes the setting."""
+
+    def __init__(self, db: Database, types: TypeCatalog) -> None:
+        self._db, self._keys, self._types = db, db.keys, types
+
+    async def protect_versions(self, enabled: bool | None = True) -> bool:
+        """Make consoles refuse, or allow again, the uploads and deletions that would change the files of a version.
+
+        By default they are allowed, as on MLflow. Returns the setting; with None, it is only read.
+
+        Raises:
+            WrongState: the store has a layout before 3.
+        """
+        db, key = self._db, self._keys.protection
+        if enabled is None:
+            return (await db.snapshot([key]))[0][0] is not None
+        if not isinstance(enabled, bool):
+            raise InvalidValue(f"the protection of versions is True or False, not {enabled!r}")
+
+        async def build(txn: TransactionBuilder) -> None:
+            if not enabled:
+                txn.delete(key)
+            elif db.layout < LAYOUT_3:
+                raise WrongState("protecting versions needs layout 3: run `synod md upgrade` first")
+            else:
+                txn.put(key)
+
+        _, revision = await db.commit("protect versions" if enabled else "unprotect versions", build)
+        if enabled:
+            await self._index_earlier_versions(revision)
+        return enabled
+
+    async def _index_earlier_versions(self, revision: int) -> None:
+        """Write the references of the versions from before layout 3. An upload finds versions by those."""
+        typedef = await self._types.find_type("artifact", MODEL_TYPE, revision)
+        if typedef is None:
+            return
+        async for page in self._db.scan(*self._keys.objects_of(typedef.number), revision):
+            earlier = (item.key for item in page if item.create_revision <= self._db.layout_revision)
+            for keys in batched(earlier, BATCH_VERSIONS):
+                await self._db.transact(None, partial(self._write_references, keys), prefetch=keys)
+
+    async def _write_references(self, keys: list[bytes], txn: TransactionBuilder) -> None:
+        for key in keys:
+            if (item := await txn.get(key)) and (reference := reference_of(version := decode_object(item))):
+                txn.put(self._keys.reference(reference.group, version.id), reference.path.encode())

@@ -1,0 +1,269 @@
+"""The manifests of artifacts whose files MLflow's clients can write: versions, and what a training has logged.
+
+An entry without a digest is *pending*: its file is being replaced, or has not been read yet. The artifact then has no
+digest either, so clients of every release take that file as it is.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+from typing import Any, Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from replica.client import KeyValue
+from replica.datasets.content.digests import digest_file
+from replica.datasets.content.errors import Changed, NoData
+from replica.datasets.content.file_store import store_manifest
+from replica.datasets.content.listing import check_name, list_files
+from replica.datasets.content.manifest import MANIFEST, UNLABELLED_LAYOUT, File, Manifest, combined_digest
+from replica.datasets.content.sources import Source
+from replica.metadata.assets.file_tree import is_within, overlap, relative_name
+from replica.metadata.assets.stored_files import require_inside, stat
+from replica.metadata.backend import Backend
+from replica.metadata.errors import WrongState
+from replica.metadata.model import DETAILS_PROPERTY, FILE_TYPE, MODEL_TYPE, Artifact, now_ms
+from replica.metadata.objects.file_registry import Content, Registration, Release, path_of
+from replica.metadata.storage.codec import decode_object, decode_type, encode
+from replica.metadata.storage.file_paths import FilePath, parse_path
+from replica.metadata.storage.keys import LAYOUT_3, trailing_id, type_prefix
+from replica.metadata.storage.transaction import TransactionBuilder
+
+INLINE_BYTES_MAX: Final = 64 << 10
+"""A larger manifest is stored with the files."""
+
+CHANGE_ACTION: Final = "change model files"
+"""In the audit log: an upload or a deletion has changed the files of a version."""
+
+
+class Holder(NamedTuple):
+    """An artifact whose manifest follows the changes at a path."""
+
+    artifact: Artifact
+    path: FilePath
+    """Its own, in the writer's root."""
+
+    @property
+    def is_directory(self) -> bool:
+        """False for an artifact that is one file."""
+        return self.artifact.uri.endswith("/")
+
+
+def source_of(path: FilePath, inner: str | None = None) -> Source:
+    """Return the source of a path, or of another one in its group."""
+    return Source(path.root).child(f"{path.directory}/{path.inner if inner is None else inner}".removesuffix("/"))
+
+
+def _directory_of(path: FilePath, *, is_directory: bool) -> str:
+    return path.inner if is_directory else path.inner.rpartition("/")[0]
+
+
+async def model_type_number(backend: Backend, txn: TransactionBuilder) -> int | None:
+    """Return the number of the type of model versions, or None on condition that there is no such type."""
+    if (known := backend.types.known_type("artifact", MODEL_TYPE)) is not None:
+        return known.number
+    item = await txn.get(backend.keys.type("artifact", MODEL_TYPE))
+    return None if item is None else decode_type(item).number
+
+
+async def read_holders(backend: Backend, txn: TransactionBuilder, path: FilePath) -> list[Holder]:
+    """Read the artifacts that a change at or below a path affects, except the artifact of one upload by MLflow.
+
+    Raises `WrongState` if Synod has written the path for an artifact whose manifest cannot follow, such as a data set.
+    """
+    prefix = backend.keys.references_of(path.group)
+    if path.kind == "mlflow":
+        if (number := await model_type_number(backend, txn)) is None:
+            return []
+        prefix = type_prefix(prefix, number)
+    references = await txn.get_prefix(prefix) if path.kind != "legacy" else []
+    ids = [
+        trailing_id(ref.key) for ref in references if path.kind == "upload" or overlap(ref.value.decode(), path.inner)
+    ]
+    await txn.prefetch(map(backend.keys.object, ids))
+    holders = []
+    for identity in ids:
+        artifact = await backend.assets.read_artifact(txn, identity)
+        if (own := path_of(artifact)) is None or own.directory != path.directory:
+            continue
+        holder = Holder(artifact, own._replace(root=path.root))
+        # MLflow's clients see the directory of a model that is one file, and may add to it.
+        is_widened = artifact.type == MODEL_TYPE and path.kind == "upload" and not holder.is_directory
+        if not overlap(_directory_of(own, is_directory=not is_widened), path.inner):
+            continue
+        if _can_follow(artifact, path):
+            holders.append(holder)
+        elif path.kind == "upload" and artifact.digest:
+            raise WrongState(f"{path.inner!r} belongs to {artifact.label}, which is immutable. Nothing was changed")
+    return holders
+
+
+def _can_follow(artifact: Artifact, path: FilePath) -> bool:
+    manifest = artifact.custom.get(MANIFEST, {})
+    if not isinstance(manifest, dict) or not manifest.keys().isdisjoint({"format", "samples"}):
+        return False
+    is_logged = path.kind == "upload" and artifact.type in {FILE_TYPE, MODEL_TYPE} and bool(manifest)
+    return is_logged or (artifact.type == MODEL_TYPE and DETAILS_PROPERTY in artifact.custom)
+
+
+async def require_mutable(backend: Backend, txn: TransactionBuilder, artifacts: Iterable[Artifact]) -> None:
+    """Raise `WrongState` if one of the artifacts is a version, and the store protects versions."""
+    if (names := [each.name or "" for each in artifacts if each.asset]) and await txn.get(backend.keys.protection):
+        raise WrongState(
+            f"this would change the files of {', '.join(names[:5])}, and the store protects its versions. "
+            "Nothing was changed: upload to another path, and register that as a new version"
+        )
+
+
+def read_files(artifact: Artifact, path: FilePath) -> tuple[File, ...]:
+    """Return the entries of the manifest of an artifact at a path. Blocks, and raises `ContentError`."""
+    manifest = Manifest.of_property(artifact.custom.get(MANIFEST, {}), artifact.label)
+    if (external := manifest.external) is None:
+        return manifest.files
+    directory = source_of(path, _directory_of(path, is_directory=artifact.uri.endswith("/")))
+    content = b"".join((source := directory.child(check_name(external.name))).stream())
+    if f"sha256:{hashlib.sha256(content).hexdigest()}" != external.digest:
+        raise Changed(f"{source.uri}, the manifest of {artifact.label}, is damaged")
+    return Manifest.of_compressed(content, artifact.label).files
+
+
+async def write_manifest(
+    backend: Backend, txn: TransactionBuilder, uri: str, path: FilePath, files: Iterable[File]
+) -> tuple[str, dict[str, Any]]:
+    """Return the digest and the manifest property for the files at a URI. A large manifest is stored beside them."""
+    is_directory, entries = uri.endswith("/"), tuple(sorted(files, key=lambda file: file.name.split("/")))
+    manifest = Manifest(layout=UNLABELLED_LAYOUT, files=entries, find_labels=is_directory)
+    if not is_directory and path.kind == "mlflow":  # its reference would not keep a file beside it
+        entries = entries if manifest.fits() else (to_entry(entries[0].name, None),)
+        manifest = replace(manifest, files=entries)
+    elif not manifest.fits(INLINE_BYTES_MAX):
+        directory = source_of(path, _directory_of(path, is_directory=is_directory))
+        manifest = await asyncio.to_thread(store_manifest, manifest, directory)
+        external = manifest.external
+        assert external is not None
+        if not is_directory:
+            manifest = replace(manifest, external_uri=uri.rpartition("/")[0] + "/")
+        elif path.kind == "mlflow":  # released at once, so that only the versions' references keep it
+            stored_uri, stored = uri + external.name, parse_path(uri + external.name)
+            assert stored is not None
+            await backend.files.register(txn, stored_uri, {})
+            txn.put(backend.keys.release(stored), encode(Release(stored_uri, now_ms())))
+    is_complete = bool(entries) and all(file.digest for file in entries)
+    digest = "" if not is_complete else combined_digest(entries) if is_directory else entries[0].digest
+    return digest, manifest.as_property()
+
+
+def to_entry(name: str, content: Content | None, *, executable: bool = False) -> File:
+    """Return the entry of a file; without its content, a pending one."""
+    return File(name, *(msgspec.structs.astuple(content) if content else (0, "", b"")), executable)  # type: ignore[call-arg]
+
+
+async def follow_upload(
+    backend: Backend,
+    txn: TransactionBuilder,
+    holder: Holder,
+    path: FilePath,
+    content: Content | None,
+    *,
+    is_stored: bool,
+) -> None:
+    """Set the entry of the file at a path. Unless the file ``is_stored``, it only changes one that exists."""
+    artifact, own = holder
+    directory = _directory_of(own, is_directory=holder.is_directory)
+    if path.inner == directory or not is_within(path.inner, directory):
+        return
+    name, files = relative_name(path.inner, directory), await _read_entries(holder)
+    if MANIFEST in artifact.custom and (is_stored or name in files):
+        entry = to_entry(name, content, executable=name in files and files[name].executable)
+        if files.get(name) != entry:
+            await _rewrite(backend, txn, holder, files | {name: entry})
+    if is_stored:
+        _audit_change(txn, artifact)
+
+
+async def follow_deletion(backend: Backend, txn: TransactionBuilder, holder: Holder, path: FilePath) -> None:
+    """Remove the entries at and below a path."""
+    directory, files = _directory_of(holder.path, is_directory=holder.is_directory), await _read_entries(holder)
+    kept = {name: file for name, file in files.items() if not is_within(f"{directory}/{name}".lstrip("/"), path.inner)}
+    if len(kept) < len(files):
+        await _rewrite(backend, txn, holder, kept)
+    if len(kept) < len(files) or MANIFEST not in holder.artifact.custom:
+        _audit_change(txn, holder.artifact)
+
+
+def _audit_change(txn: TransactionBuilder, artifact: Artifact) -> None:
+    txn.touched[artifact.id] = None
+    if artifact.asset:
+        txn.action = CHANGE_ACTION
+
+
+async def _read_entries(holder: Holder) -> dict[str, File]:
+    return {file.name: file for file in await asyncio.to_thread(read_files, *holder)}
+
+
+async def _rewrite(backend: Backend, txn: TransactionBuilder, holder: Holder, files: Mapping[str, File]) -> None:
+    (before, path), uri = holder, holder.artifact.uri
+    if not holder.is_directory and len(files) > 1:
+        uri, path = uri.rpartition("/")[0] + "/", path._replace(inner=_directory_of(path, is_directory=False))
+    digest, manifest = await write_manifest(backend, txn, uri, path, files.values())
+    after = replace(before, uri=uri, digest=digest, custom=before.custom | {MANIFEST: manifest})
+    await backend.writer.replace(txn, before, after)
+    txn.put(backend.keys.reference(path.group, before.id), path.inner.encode())  # one from before layout 3 has none
+
+
+def read_registrations(items: Sequence[KeyValue], directory: str) -> dict[str, Registration]:
+    """Decode the registrations of a group, and return those in one of its directories by their paths within it."""
+    decoded = (msgspec.msgpack.decode(item.value, type=Registration) for item in items)
+    return {path.inner: each for each in decoded if (path := parse_path(each.uri)) and path.directory == directory}
+
+
+async def complete_manifest(backend: Backend, identity: int, root: str) -> None:
+    """Read the files of a version that are pending or not yet in its manifest, and record their digests.
+
+    A file that an upload replaces meanwhile is left to that upload. Raises `ContentError`.
+    """
+    db, keys = backend.db, backend.keys
+    (item,), revision = await db.snapshot([keys.object(identity)], db.newest_revision)
+    version = None if item is None else decode_object(item)
+    if not isinstance(version, Artifact) or (path := path_of(version)) is None or db.layout < LAYOUT_3:
+        return
+    prefix, holder = keys.file_records_of(path.group)[0], Holder(version, path)
+    directory = _directory_of(path, is_directory=holder.is_directory)
+    before, listed = (
+        read_registrations(await db.read_prefix(prefix, revision), path.directory),
+        await _read_entries(holder),
+    )
+
+    def read_missing() -> dict[str, File]:
+        top, found = source_of(path, directory), {}
+        names = [] if holder.is_directory else list(listed)
+        with suppress(NoData):
+            if holder.is_directory and stat(require_inside(root, top))["type"] != "file":
+                names = list_files(top, hidden=True).names
+        for name in names:
+            registration = before.get(f"{directory}/{name}".lstrip("/"))
+            if not (name in listed and listed[name].digest) and not (registration and registration.lock):
+                found[name] = digest_file(require_inside(root, top.child(name)), name, content_defined=False)
+        return found
+
+    async def build(txn: TransactionBuilder) -> None:
+        current = Holder(await backend.assets.read_artifact(txn, identity), path)
+        if current.artifact.uri != version.uri:
+            return
+        files, after = await _read_entries(current), await db.read_prefix(prefix, txn.revision)
+        writers = {inner: each.writer for inner, each in read_registrations(after, path.directory).items()}
+        changes = {
+            name: file
+            for name, file in digested.items()
+            if not (name in files and files[name].digest)
+            and writers.get(inner := f"{directory}/{name}".lstrip("/"), "") == getattr(before.get(inner), "writer", "")
+        }
+        if changes:
+            await _rewrite(backend, txn, current, files | changes)
+
+    if digested := await asyncio.to_thread(read_missing):
+        await db.transact("record digests", build, prefetch=[keys.object(identity)])

@@ -1,0 +1,182 @@
+"""Finds the files to download for a path of a run's tree, which may lie in several uploads of either API."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, NamedTuple
+from urllib.parse import unquote
+
+from msgspec.structs import replace
+
+from replica.metadata.assets.file_tree import LOWEST, Layer, is_within, merge_layers, overlap, to_layer, visible_layers
+from replica.metadata.backend import BackendOwner
+from replica.metadata.errors import NotFound
+from replica.metadata.identifiers import PROXY
+from replica.metadata.lifecycle.run_directories import read_run_directory
+from replica.metadata.lifecycle.stored_runs import StoredRuns
+from replica.metadata.model import DETAILS_PROPERTY, FILE_TYPE, AnyObject, Artifact, Execution
+from replica.metadata.objects.file_registry import MANIFEST, lists_files, path_of
+from replica.metadata.space.released import read_deleted
+from replica.metadata.storage.keys import EdgeCode
+
+if TYPE_CHECKING:
+    from replica.datasets.content.manifest import File
+    from replica.datasets.content.sources import Source
+
+
+class TreeSelection(NamedTuple):
+    """A file or directory of a run's tree that is not exactly one artifact."""
+
+    id: int
+    """Of the run, or of the version that names this path as its source."""
+    label: str
+    path: str
+    logged: list[Artifact]
+    """The visible artifacts that overlap the path."""
+    unrecorded: dict[str, Source]
+    """The files without an artifact, by their names in the tree."""
+
+
+class TreeSelector:
+    """Selects from the trees of runs at a revision, given the artifact root and the options that reach it."""
+
+    def __init__(self, metadata: BackendOwner, revision: int, root: str, options: Mapping[str, Any] | None) -> None:
+        self._metadata, self._backend, self._revision = metadata, metadata.backend, revision
+        self._root, self._options = root, options
+
+    async def of_run(self, run: AnyObject, name: str | None) -> Artifact | TreeSelection:
+        """Select a file or directory; ``"."`` is the whole tree. Raises `NotFound`."""
+        files = await StoredRuns(self._backend).files(run, at=self._revision)
+        if name is not None:
+            path = name if name in files else "/".join(part for part in name.split("/") if part not in {"", "."})
+            logged = _visible(files, path)
+            if [file.name for file in logged] == [path]:
+                return logged[0]
+            is_relative = ".." not in path.split("/")
+            unrecorded = await self._unrecorded(run, path, files) if isinstance(run, Execution) and is_relative else {}
+            selection = TreeSelection(run.id, path or run.label, path, logged, unrecorded)
+            if unrecorded or any(is_within(file.name or "", path) for file in logged):
+                return selection
+            if logged and (await asyncio.to_thread(list_selection, selection, self._options))[0]:
+                return selection
+        known = ", ".join(list(files)[:20]) or "none"
+        raise NotFound(f"{run.label} has no file called {name!r} (available: {known})")
+
+    async def of_artifact(self, artifact: Artifact) -> Artifact | TreeSelection:
+        """Select an artifact's files. A version without a manifest has whatever its run has at its source."""
+        source = path_of(artifact) if DETAILS_PROPERTY in artifact.custom and not lists_files(artifact) else None
+        if source is None or source.kind != "mlflow" or not artifact.asset:
+            return artifact
+        for run in await self._backend.reader.neighbours(artifact, EdgeCode.PRODUCERS, self._revision, Execution):
+            files = (
+                await StoredRuns(self._backend).files(run, at=self._revision) if run.mlflow_id == source.name else {}
+            )
+            logged = _visible(files, source.inner)
+            if any(file.uri and getattr(path_of(file), "group", None) != source.group for file in logged):
+                unrecorded = await self._unrecorded(run, source.inner, files)
+                return TreeSelection(artifact.id, artifact.name or artifact.label, source.inner, logged, unrecorded)
+        return artifact
+
+    async def _unrecorded(self, run: Execution, path: str, files: Mapping[str, Artifact]) -> dict[str, Source]:
+        """List the files at a path of the run's directory that no artifact has, as after an import."""
+        from replica.datasets.content.drivers import is_chained
+        from replica.datasets.content.sources import Source, is_web
+
+        uri, _, is_layer = await read_run_directory(self._backend, run, self._revision)
+        if not is_layer or ".." in unquote(uri).split("/") or is_chained(uri) or is_web(uri):
+            return {}
+        if uri.startswith(PROXY):
+            directory = Source(self._root, self._options).child(unquote(uri.removeprefix(PROXY)).strip("/"))
+        elif re.match(r"/|file:/|\w+://", uri):
+            directory = Source(uri, self._options)
+        else:
+            return {}
+        names = await asyncio.to_thread(_list_names, directory, path)
+        if not (names := [name for name in names if name not in files]):
+            return {}
+        is_deleted = await read_deleted(self._metadata, directory.uri, self._revision)
+        return {name: directory.child(name) for name in names if not is_deleted(name)}
+
+
+def _visible(files: Mapping[str, Artifact], path: str) -> list[Artifact]:
+    layers = visible_layers(map(to_layer, files.values()))
+    return [files[layer.name] for layer in layers if overlap(layer.name, path)]
+
+
+def _list_names(directory: Source, path: str) -> list[str]:
+    from replica.datasets.content.errors import NoData
+    from replica.datasets.content.listing import list_files
+    from replica.metadata.assets.stored_files import stat
+
+    top = directory.child(path) if path else directory
+    with suppress(NoData):
+        if stat(top)["type"] == "file":
+            return [path]
+        return [f"{path}/{name}".lstrip("/") for name in list_files(top, hidden=True).names]
+    return []
+
+
+def list_selection(
+    selection: TreeSelection, options: Mapping[str, Any] | None
+) -> tuple[dict[str, File], dict[str, Source]]:
+    """Return the files of a selection and their sources, by name; a single file has an empty one. Blocks."""
+    from replica.datasets.content.cache import Cache
+    from replica.datasets.content.digests import digest_file, for_each
+    from replica.datasets.content.fileset import FileSet
+    from replica.datasets.content.sources import Source
+
+    cache = Cache()
+
+    def list_logged(artifact: Artifact) -> tuple[Layer, tuple[File, ...]]:
+        if not artifact.uri.endswith("/") and not is_within(artifact.name or "", selection.path):
+            return to_layer(artifact), ()  # nothing lies below a file
+        found = with_digests(artifact, options)
+        files = FileSet(found.uri, found.digest, found.custom, label=found.label, cache=cache, storage_options=options)
+        return to_layer(found), files.manifest.files
+
+    def list_unrecorded(name: str) -> tuple[Layer, tuple[File, ...]]:
+        file = digest_file(selection.unrecorded[name], name, content_defined=False, cache=cache)
+        return Layer(name, LOWEST, "a file"), (file,)
+
+    logged = [artifact for artifact in selection.logged if artifact.uri]
+    is_remote = any(Source(artifact.uri, options).path is None for artifact in logged[:1])
+    contents = for_each(list_logged, logged, remote=is_remote) + list(map(list_unrecorded, selection.unrecorded))
+    files, sources = {}, {}
+    for name, (file, layer, inner) in merge_layers(selection.path, contents).items():
+        top = selection.unrecorded[layer.name] if layer.order == LOWEST else Source(layer.uri, options)
+        files[name], sources[file.name] = file, top.child(inner) if inner else top
+    return files, sources
+
+
+def with_digests(artifact: Artifact, options: Mapping[str, Any] | None) -> Artifact:
+    """Return an artifact with a digest. Blocks, and raises `ContentError`.
+
+    A file that is being replaced has none, nor has a version that an earlier release or an outside location gave no
+    manifest. Those files are taken as they are now; all others must match the manifest.
+    """
+    from replica.datasets.content.cache import Cache
+    from replica.datasets.content.errors import Changed, NoData
+    from replica.datasets.content.fileset import FileSet
+    from replica.datasets.content.manifest import Manifest
+    from replica.datasets.content.transfer import describe
+
+    is_logged = artifact.uri and (artifact.type == FILE_TYPE or lists_files(artifact))
+    if artifact.digest or not (is_logged or DETAILS_PROPERTY in artifact.custom):
+        return artifact
+    if not artifact.uri:
+        raise NoData(f"{artifact.label} was registered with a source that only MLflow's client can resolve")
+    found = describe(artifact.uri, storage_options=options)
+    if lists_files(artifact):
+        digests = {file.name: file.digest for file in Manifest.of_property(found.properties[MANIFEST], "").files}
+        listed = FileSet(
+            artifact.uri, "", artifact.custom, label=artifact.label, cache=Cache(), storage_options=options
+        )
+        for file in listed.manifest.files:
+            if file.name not in digests:
+                raise NoData(f"the file {file.name!r} of {artifact.label} is missing from {artifact.uri}")
+            if file.digest not in {"", digests[file.name]}:
+                raise Changed(f"the file {file.name!r} of {artifact.label} in {artifact.uri} does not match its digest")
+    return replace(artifact, uri=found.uri, digest=found.digest, custom=found.properties)
