@@ -56,6 +56,8 @@ PORT: Final = 8400
 @click.option("--certificate", default="", metavar="FILE", help="Serve HTTPS with this certificate chain (PEM).")
 @click.option("--key", default="", metavar="FILE", help="The key of that certificate (PEM).")
 @click.option("--plain", is_flag=True, help="Allow plain HTTP on a public address, behind an HTTPS proxy.")
+@click.option("--cookie-key-file", envvar="SYNOD_COOKIE_KEY_FILE", default="", show_envvar=True, metavar="FILE",
+              help="Share browsers' sessions with the consoles that have this secret key.")  # fmt: skip
 @click.option("--metrics-listen", default="", metavar="HOST:PORT", help="Serve Prometheus metrics there, over HTTP.")
 @click.option("--access-log", is_flag=True, help="Log each request to standard error, as a line of JSON.")
 @click.option("--drain-delay", "drain_delay_s", type=NumberRange(min=0), default=0.0, show_default=True,
@@ -89,6 +91,7 @@ def console(
     certificate: str,
     key: str,
     plain: bool,
+    cookie_key_file: str,
     metrics_listen: str,
     access_log: bool,
     drain_delay_s: float,
@@ -134,6 +137,7 @@ def console(
         tls_certificate=tls_certificate,
         tls_key=tls_key,
         base_path=base_path,
+        cookie_key_file=cookie_key_file,
         access_log=access_log,
         metrics_listen=metrics_listen,
         drain_delay_s=drain_delay_s,

@@ -23,6 +23,7 @@ CLI_VARIABLES: Final = frozenset(
         "SYNOD_ARTIFACTS",
         "SYNOD_CLUSTER",
         "SYNOD_CONSOLE",
+        "SYNOD_COOKIE_KEY_FILE",
         "SYNOD_DATA_CACHE",
         "SYNOD_DATA_FOLDER",
         "SYNOD_DEBUG",

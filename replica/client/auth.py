@@ -194,6 +194,32 @@ class AsyncAuth:
         return cast("kv.AuthStatus", await _supported(self._store.execute(operation)))
 
 
+class SignIns:
+    """The cluster's record of who is signed in at a console, which lets any console end a session for all others.
+
+    It needs feature level 4, and raises `Unsupported` below it.
+    """
+
+    def __init__(self, store: _Store) -> None:
+        self._store = store
+
+    async def add(self, session_id: str, ttl_s: float) -> None:
+        """Record a session of this client's credential. Raises `AuthChangeFailed` if the cluster requires none."""
+        await _supported(self._store.execute(kv.AddSignIn(hash_token(session_id), _expiry(ttl_s))))
+
+    async def remove(self, session_id: str) -> None:
+        """Remove the record of a session, if there is one."""
+        await _supported(self._store.execute(kv.RemoveSignIn(hash_token(session_id))))
+
+    async def has(self, session_id: str, consistency: Consistency = "linearizable") -> bool:
+        """Return True if a session is recorded, whether or not it has expired."""
+        try:
+            await _supported(self._store.read(kv.GetSignIn(hash_token(session_id)), consistency=consistency))
+        except AuthChangeFailed:
+            return False
+        return True
+
+
 async def _supported(request: Awaitable[object]) -> object:
     """Await a well-formed request. Raises `Unsupported` if the replica does not know its operation."""
     try:

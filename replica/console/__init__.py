@@ -11,7 +11,7 @@ Invariants:
 - *User text is never markup.* Names, errors and notes come from any client of the store. Templates escape everything,
   plot labels are escaped, and the Content Security Policy allows only the console's own scripts.
 - *Visitors act with their own permissions.* The console has none. If the replicas require tokens, each visitor signs in
-  with one; it stays in this process's memory, and the browser gets a random session id.
+  with one. It stays in this process's memory, or is encrypted in the cookie if consoles share a key.
 - *No cross-site requests.* Unknown `Host` headers are rejected, which prevents DNS rebinding, and so is any change that
   does not come from one of the console's pages.
 - *Nothing is loaded from other hosts.* Plotly is served from the installed package.

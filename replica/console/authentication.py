@@ -5,10 +5,11 @@ from __future__ import annotations
 from starlette.requests import Request
 from starlette.responses import Response
 
-from replica.client.errors import InvalidArgument, PermissionDenied, Unauthenticated
+from replica.client.errors import InvalidArgument, PermissionDenied, SynodError, Unauthenticated
 from replica.console.forms import local_path, read_form, referring_path
 from replica.console.middleware import SAFE_METHODS
 from replica.console.rendering import redirect, render_page, requested_path
+from replica.console.sessions import SHARED_LIFETIME_S, new_session
 from replica.console.visitors import Visitors
 from replica.passwords import password_token
 
@@ -44,8 +45,19 @@ async def sign_in(request: Request) -> Response:
 
 
 async def sign_out(request: Request) -> Response:
-    """Forget the visitor's credential."""
+    """End the visitor's session, and replace its cookie."""
     await read_form(request, names_objects=False)
     visitors: Visitors = request.app.state.visitors
-    await visitors.sign_out(request.state.visitor)
-    return redirect(request, "/runs")
+    response: Response = redirect(request, "/runs")
+    try:
+        await visitors.sign_out(request.state.visitor)
+    except SynodError as error:
+        request.state.visitor.signed_in = False
+        text = (
+            "This browser is signed out. The cluster could not record that, so a copy of its cookie may be valid until "
+            f"{SHARED_LIFETIME_S // 3600} hours after the sign-in, or until the password is changed or the token "
+            f"revoked: {error.reason}"
+        )
+        response = render_page(request, "problem.html", status=503, title="Signed out here", text=text, back="/runs")
+    visitors.set_cookie(request, response, new_session())
+    return response

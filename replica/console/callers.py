@@ -38,6 +38,13 @@ class CallerKey(NamedTuple):
     team: str = ""
     session_id: str = ""
     """Set for a browser that has signed in, whose connections end when it signs out."""
+    is_shared: bool = False
+    """The session is valid only while the cluster records it."""
+
+    @property
+    def sign_in(self) -> str:
+        """The id of the session if that must be confirmed, else an empty string."""
+        return self.session_id if self.is_shared else ""
 
 
 class CallerPool:
@@ -62,7 +69,7 @@ class CallerPool:
             self._callers.move_to_end(key)
         elif key.session_id and not key.team:
             # It was accepted at sign-in, and the cluster page must work without a quorum.
-            caller = await self.add(key, self._open(key.tokens[0], ""))
+            caller = await self.add(key, self._open(key.tokens[0], "", key.sign_in))
         else:
             if key not in self._opening:
                 self._opening[key] = asyncio.create_task(self._admit_first(key, request))
@@ -73,10 +80,10 @@ class CallerPool:
                 caller.addresses.add(address)
         return caller
 
-    async def admit(self, token: str, team: str, request: Request) -> Caller:
+    async def admit(self, token: str, team: str, request: Request, sign_in: str = "") -> Caller:
         """Return a new connection with a credential that the store has accepted. `add` or close it."""
         async with self._attempts.limit(token, _address_of(request)):
-            caller = self._open(token, team)
+            caller = self._open(token, team, sign_in)
             await caller.admit(lambda: self._check_store(caller.metadata, team))
         return caller
 
@@ -112,7 +119,7 @@ class CallerPool:
             for token in key.tokens[:-1]:
                 with suppress(Unauthenticated):
                     return await self.add(key, await self.admit(token, key.team, request))
-            return await self.add(key, await self.admit(key.tokens[-1], key.team, request))
+            return await self.add(key, await self.admit(key.tokens[-1], key.team, request, key.sign_in))
         finally:
             del self._opening[key]
 
@@ -121,10 +128,10 @@ class CallerPool:
             return metadata.revision()
         return _require_team(metadata, team) if team else metadata.store.auth.whoami()
 
-    def _open(self, token: str, team: str) -> Caller:
+    def _open(self, token: str, team: str, sign_in: str = "") -> Caller:
         has_store = bool(team) or not self._settings.teams
         prefix = team_prefix(team) if team else self._settings.prefix
-        return Caller(lambda: self._open_metadata(token, prefix), token, has_store=has_store)
+        return Caller(lambda: self._open_metadata(token, prefix), token, has_store=has_store, sign_in=sign_in)
 
     def _open_metadata(self, token: str, prefix: str) -> AsyncMetadata:
         settings = self._settings

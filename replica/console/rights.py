@@ -14,7 +14,9 @@ from contextlib import suppress
 from contextvars import ContextVar
 from typing import Final, TypeVar
 
+from replica.client.auth import SignIns
 from replica.client.errors import Closed, PermissionDenied, Unauthenticated, Unavailable, Unsupported, WrongCluster
+from replica.client.options import Consistency
 from replica.client.store import is_replaceable
 from replica.kv.auth.records import FULL_RIGHTS, Level, Rights
 from replica.kv.auth.rights import token_rights
@@ -48,8 +50,15 @@ class Caller:
     Caches belong to a connection, or have the cluster's identity in their keys, so none outlives a restore.
     """
 
-    def __init__(self, connect: Callable[[], AsyncMetadata], token: str, *, has_store: bool = True) -> None:
-        """Without ``has_store`` the connection serves no metadata, and any valid credential will do."""
+    def __init__(
+        self, connect: Callable[[], AsyncMetadata], token: str, *, has_store: bool = True, sign_in: str = ""
+    ) -> None:
+        """Connect with a credential.
+
+        Args:
+            has_store: if False, the connection serves no metadata, and any valid credential will do.
+            sign_in: the id of a shared session, whose record is confirmed together with the rights.
+        """
         self._connect = connect
         metadata = self.metadata = connect()
         self.token = token
@@ -61,6 +70,7 @@ class Caller:
         """The hosts that have presented its password."""
         self._prefix = metadata.keys.prefix.decode()
         self._has_store = has_store
+        self._sign_in = sign_in
         self._anonymous = not token
 
     async def admit(self, check: Callable[[], Awaitable[object]]) -> None:
@@ -90,6 +100,14 @@ class Caller:
                 await self._reconnect()
             raise ClusterReplaced("the cluster was restored from a backup or replaced") from None
 
+    async def confirm_sign_in(self, consistency: Consistency = "linearizable") -> None:
+        """Raise `Unauthenticated` if this is the connection of a shared session that has ended."""
+        store = self.metadata.store
+        if not self._sign_in or await SignIns(store).has(self._sign_in, consistency):
+            return
+        if (await store.auth.whoami()).required:  # disabling authentication removes the records
+            raise Unauthenticated("the session has ended")
+
     async def _reconnect(self) -> None:
         previous, self.metadata = self.metadata.store, self._connect()
         self.rights = FULL_RIGHTS if self._anonymous else None
@@ -111,7 +129,10 @@ class Caller:
     async def _confirm(self) -> Rights:
         first = self._prefix.encode()
         try:
-            rights = await self._read_rights(first)
+            if self._sign_in:
+                rights, _ = await asyncio.gather(self._read_rights(first), self.confirm_sign_in())
+            else:
+                rights = await self._read_rights(first)
         except (Unauthenticated, PermissionDenied):
             self.rights = None
             raise

@@ -43,6 +43,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """Directories or fsspec URLs, besides the artifact root, in which the data of versions may be read."""
     teams: bool = False
     """Serve every team's store under ``/t/NAME``, instead of the one at ``prefix``. They share the artifact root."""
+    cookie_key_file: str = ""
+    """The keys with which several consoles share their sessions, one on each line."""
     access_log: bool = False
     """Write a line of JSON to standard error for each request."""
     metrics_listen: str = ""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import hmac
 import zlib
+from contextlib import AsyncExitStack
 from typing import Final
 
 from starlette.requests import Request
@@ -12,6 +13,7 @@ from starlette.responses import Response
 
 from replica.client.errors import Unauthenticated
 from replica.console.callers import CallerKey, CallerPool
+from replica.console.cookie_keys import CookieKeys
 from replica.console.rights import Caller
 from replica.console.sessions import Session, Sessions
 from replica.console.settings import Settings
@@ -60,7 +62,7 @@ class Visitors:
     def __init__(self, settings: Settings, callers: CallerPool) -> None:
         self._settings = settings
         self._callers = callers
-        self._sessions = Sessions()
+        self._sessions = Sessions(CookieKeys(settings.cookie_key_file) if settings.cookie_key_file else None)
 
     def of(self, request: Request) -> Visitor:
         """Identify the request's visitor, assigning a session id if there is none."""
@@ -71,7 +73,7 @@ class Visitors:
         """Give a visitor its connection to a team's store. Raises `SynodError`."""
         session = visitor.session
         if session.token is not None:
-            caller = await self._callers.get(CallerKey((session.token,), team, session.id), request)
+            caller = await self._callers.get(CallerKey((session.token,), team, session.id, session.is_shared), request)
         elif (token := _bearer_token(request)) or team:
             caller = await self._callers.get(CallerKey((token,), team), request)
         else:
@@ -87,28 +89,36 @@ class Visitors:
     async def sign_in(self, token: str, request: Request) -> Session:
         """Check a credential and start a session. Raises `Unauthenticated` or `PermissionDenied`."""
         caller = request.state.caller = await self._callers.admit(token, "", request)
-        session = self._sessions.begin(token)
-        await self._callers.add(CallerKey((token,), "", session.id), caller)
+        async with AsyncExitStack() as cleanup:
+            cleanup.push_async_callback(caller.close)
+            session = await self._sessions.begin(token, caller.metadata.store)
+            if not session.is_shared:
+                cleanup.pop_all()
+                await self._callers.add(CallerKey((token,), "", session.id), caller)
         return session
 
     async def sign_out(self, visitor: Visitor) -> None:
-        """End the visitor's session."""
-        self._sessions.end(visitor.session)
-        await self._callers.discard_session(visitor.session.id)
+        """End the visitor's session. Raises `SynodError` if other consoles may still accept it."""
+        try:
+            await self._sessions.end(visitor.session, visitor.metadata.store)
+        finally:
+            await self._callers.discard_session(visitor.session.id)
 
     def set_cookie(self, request: Request, response: Response, session: Session) -> None:
         """Store the session in the browser, unless it is there: a slow page must not undo a later sign-in."""
         name = self._cookie_name(request)
-        if request.cookies.get(name) == session.id:
+        if request.cookies.get(name) == session.cookie:
             return
         secure = request.url.scheme == "https" or request.headers.get("origin", "").startswith("https://")
         # Lax, so that a link from another site arrives with the session. No GET changes anything.
         path = self._settings.base or "/"
-        response.set_cookie(name, session.id, httponly=True, samesite="lax", secure=secure, path=path)
+        response.set_cookie(name, session.cookie, httponly=True, samesite="lax", secure=secure, path=path)
 
     def _cookie_name(self, request: Request) -> str:
         """Name the cookie after the port and base path: browsers share cookies among all consoles of a host."""
         _, port = request.scope.get("server") or ("", 0)
+        if self._settings.cookie_key_file:  # the consoles behind one load balancer may have different ports
+            port = 0
         return f"{COOKIE}-{zlib.crc32(f'{port}{self._settings.base}'.encode()):08x}"
 
 

@@ -505,9 +505,33 @@ class ListOwnTokens(AuthOperationBase, frozen=True, gc=False, tag=52):
     """Return the tokens that the caller's user has created. It goes through the log, where it has a principal."""
 
 
-SelfServiceOperation: TypeAlias = SetOwnPassword | AddOwnToken | RevokeOwnToken | ListOwnTokens
+class AddSignIn(AuthOperationBase, frozen=True, gc=False, tag=53):
+    """Record that the caller has signed in at a console. The record grants nothing, and is evicted like a login."""
 
-AuthRead: TypeAlias = GetAuthStatus | DescribeAuth | WhoAmI | ListFileTokens
+    digest: TokenDigest
+    expires_at: UnixTime
+
+
+class RemoveSignIn(AuthOperationBase, frozen=True, gc=False, tag=54):
+    """Remove one of the caller's sign-ins, if it exists."""
+
+    digest: TokenDigest
+
+
+class GetSignIn(AuthOperationBase, frozen=True, gc=False, tag=55):
+    """Fail with `AuthFailure.TOKEN_UNKNOWN` unless a sign-in exists."""
+
+    digest: TokenDigest
+
+
+SelfServiceOperation: TypeAlias = (
+    SetOwnPassword | AddOwnToken | RevokeOwnToken | ListOwnTokens | AddSignIn | RemoveSignIn | GetSignIn
+)
+
+LoginOperation: TypeAlias = AddLogin | AddSignIn | RemoveSignIn
+"""Any client may send these, and they take no right away."""
+
+AuthRead: TypeAlias = GetAuthStatus | DescribeAuth | WhoAmI | ListFileTokens | GetSignIn
 
 AuthOperation: TypeAlias = (
     EnableAuth
@@ -570,7 +594,17 @@ ClientOperation: TypeAlias = (
 
 ReadOperation: TypeAlias = Get | Range | DescribeLease | ListLeases | AuthRead
 
-READ_ONLY: Final = (Get, Range, DescribeLease, ListLeases, GetAuthStatus, DescribeAuth, WhoAmI, ListFileTokens)
+READ_ONLY: Final = (
+    Get,
+    Range,
+    DescribeLease,
+    ListLeases,
+    GetAuthStatus,
+    DescribeAuth,
+    WhoAmI,
+    ListFileTokens,
+    GetSignIn,
+)
 
 
 # ---------------------------------------------------------------------------------------------------------- results

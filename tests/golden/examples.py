@@ -129,7 +129,15 @@ _CHOSEN: dict[type[msgspec.Struct], dict[str, Any]] = {
     operations.Compare: {"target": "value", "operand": b"operand"},
     **{
         kind: {"digest": "d" * 64}
-        for kind in (auth.Token, operations.RevokeToken, operations.AddLogin, operations.AddOwnToken)
+        for kind in (
+            auth.Token,
+            operations.RevokeToken,
+            operations.AddLogin,
+            operations.AddOwnToken,
+            operations.AddSignIn,
+            operations.RemoveSignIn,
+            operations.GetSignIn,
+        )
     },
     **{
         kind: {"password_hash": f"{auth.PASSWORD_SCHEME}:{'a' * 32}:{'b' * 64}"}

@@ -17,7 +17,9 @@ async def replicas(request: Request) -> Response:
     """Render the current status of all replicas."""
     metadata: AsyncMetadata = request.state.visitor.metadata
     found = await metadata.store.status()
-    if not any(status.reachable for status in found):
+    if any(status.reachable for status in found):
+        await request.state.visitor.caller.confirm_sign_in("stale")  # which needs no quorum
+    else:
         with suppress(Unavailable, Indefinite, Unsupported, InvalidArgument):
             await metadata.store.auth.whoami()  # if the replicas turn the visitor away, ask for a sign-in
     newest = max((each.applied for each in found), default=0)

@@ -15,7 +15,7 @@ from replica.kv.evaluation import OperationFailed
 from replica.kv.operations import AuthFailure
 
 from .own_tokens import TokenOwner
-from .records import ROOT, AuthRecords, Login, Permission, Principal, Proof, Role, Token, User
+from .records import ROOT, SIGN_IN, AuthRecords, Login, Permission, Principal, Proof, Role, Token, User
 from .state import AuthState, decode_principal
 
 STATE_BYTES_MAX: Final = 5 << 19
@@ -46,6 +46,8 @@ def apply_auth(state: AuthState, operation: kv.AuthOperation, revision: int, pri
                 _enable(state)
             case kv.AddLogin():
                 _add_login(state, operation, principal)
+            case kv.AddSignIn() | kv.RemoveSignIn() | kv.GetSignIn():
+                _apply_sign_in(state, operation, principal)
             case kv.ListOwnTokens():
                 return kv.AuthDescribed(revision, AuthRecords(tokens=TokenOwner(state, principal).describe()))
             case _:
@@ -218,13 +220,37 @@ def _require_password(encoded_principal: bytes, action: str) -> Principal:
 
 
 def _add_login(state: AuthState, operation: kv.AddLogin, encoded_principal: bytes) -> None:
-    principal, digest = _require_password(encoded_principal, "logging in"), operation.digest
-    if state.knows_token(digest):
+    principal = _require_password(encoded_principal, "logging in")
+    _put_login(state, operation, principal.name, principal.password_revision)
+
+
+def _apply_sign_in(
+    state: AuthState, operation: kv.AddSignIn | kv.RemoveSignIn | kv.GetSignIn, principal: bytes
+) -> None:
+    login = state.logins.get(operation.digest)
+    if isinstance(operation, kv.GetSignIn):
+        if login is None or login.password_revision != SIGN_IN:
+            raise OperationFailed(AuthFailure.TOKEN_UNKNOWN, "there is no such sign-in")
+        return
+    rights = state.resolve(principal)
+    if decode_principal(principal) is None or isinstance(rights, str):
+        raise OperationFailed(AuthFailure.USER_REQUIRED, "signing in needs a cluster that requires authentication")
+    # Not the user's own name, or a read-only token could evict that user's login tokens.
+    holder = f"sign-ins of {rights.user or rights.subject}"
+    if isinstance(operation, kv.AddSignIn):
+        _put_login(state, operation, holder, SIGN_IN)
+    elif login is not None and (login.user, login.password_revision) == (holder, SIGN_IN):
+        state.logins.delete(login.digest)
+        state.record_change(revised=False)
+
+
+def _put_login(state: AuthState, operation: kv.AddLogin | kv.AddSignIn, user: str, password_revision: int) -> None:
+    if state.knows_token(operation.digest):
         raise OperationFailed(AuthFailure.TOKEN_EXISTS, "this token exists already")
     if len(state.logins) >= LOGINS_MAX:
         _evict_logins(state)
-    login = Login(digest, principal.name, principal.password_revision, operation.expires_at, state.changes)
-    state.logins.put(digest, login)
+    login = Login(operation.digest, user, password_revision, operation.expires_at, state.changes)
+    state.logins.put(login.digest, login)
     state.record_change(revised=False)
 
 

@@ -90,8 +90,12 @@ class OwnToken(msgspec.Struct, frozen=True, array_like=True):
     """The digest of the token that created it, unless it may outlive that."""
 
 
+SIGN_IN: Final = -1
+"""As the ``password_revision`` of a `Login`: it only records a console's session. No password has this revision."""
+
+
 class Login(msgspec.Struct, frozen=True, array_like=True):
-    """A login token, which is valid while its user's password is unchanged."""
+    """A login token, which is valid while its user's password is unchanged; or a sign-in, see `SIGN_IN`."""
 
     digest: str
     user: str

@@ -43,7 +43,7 @@ class AuditLog:
         if isinstance(result, kv.Failed) and not result.code.startswith(kv.AuthFailure.PREFIX):
             self.record_denial(by, action, result.message)
             return
-        if isinstance(operation, kv.AddLogin) and not self._within_limit("login"):  # any client may attempt one
+        if isinstance(operation, kv.LoginOperation) and not self._within_limit("login"):  # any client may attempt one
             return
         request = {name: str(value) for name, value in asdict(operation).items() if name != "password_hash"}
         outcome = f"refused: {result.message}" if isinstance(result, kv.Failed) else "done"

@@ -104,6 +104,11 @@ class Reads:
                     message = f"the protocol has no reads by {mode} (it has: {', '.join(sorted(offered)) or 'none'})"
                     self.refuse(stream, read.id, wire.Code.UNSUPPORTED, message)
                     continue
+            # At level 3 only `GetSignIn` is unsupported, and only these modes would send it to an earlier release.
+            is_gated = mode in {"log", "quorum"} and self._backend.features.level == LEVEL_3
+            if is_gated and (refusal := self._check_features(read)):
+                self.refuse(stream, read.id, *refusal)
+                continue
             self._admit(stream, read, mode)
 
     def _refuse_unsupported(self, stream: ClientStream, read: wire.Read, code: wire.Code, message: str) -> None:

@@ -173,7 +173,7 @@ class Sessions:
         """Log a command's denials and auth changes if its client is ``local``. Return True if rights have changed."""
         access, changed = self._backend.access, False
         for principal, operation, result in outcome.audited or ():
-            changed = changed or not (isinstance(result, kv.Failed) or isinstance(operation, kv.AddLogin))
+            changed = changed or not (isinstance(result, kv.Failed) or isinstance(operation, kv.LoginOperation))
             if local:
                 access.audit_log.record_applied(access.describe(principal), operation, result)
         return changed

@@ -59,6 +59,7 @@ OPERATIONS = [
         (ANY, own)
         for own in (kv.SetOwnPassword(""), kv.ListOwnTokens(), kv.AddOwnToken("x", "3" * 64), kv.RevokeOwnToken("x"))
     ),
+    *((ANY, own) for own in (kv.AddSignIn("4" * 64, 1.0), kv.GetSignIn("4" * 64), kv.RemoveSignIn("4" * 64))),
     (ADMIN, kv.Compact(1 << 40)),
     *(
         (ROOT, operation)

@@ -14,7 +14,7 @@ from replica.teams import team_prefix, team_roles
 @asynccontextmanager
 async def console_client(endpoints, artifacts, **settings):
     """Yield an HTTP client of a new console, which is its ``app``."""
-    app = create_app(Settings(endpoints=endpoints, artifacts=str(artifacts), timeout_s=60, **settings))
+    app = create_app(Settings(endpoints=endpoints, artifacts=str(artifacts), **{"timeout_s": 60, **settings}))
     async with (
         app.router.lifespan_context(app),
         httpx.AsyncClient(transport=httpx.ASGITransport(app=app), base_url="http://127.0.0.1") as client,

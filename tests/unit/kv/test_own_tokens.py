@@ -103,8 +103,28 @@ def test_tokens_are_limited_and_revoked_ones_take_no_space(monkeypatch):
     assert codes(run(replica, ada, kv.AddOwnToken("one", FIRST))) == [AuthFailure.FULL]
 
 
+def test_a_sign_in_is_no_credential_and_only_its_holder_removes_it():
+    replica = secured()
+    ada, exists = by_password(replica), kv.GetSignIn(FIRST)
+    run(replica, ada, kv.AddSignIn(FIRST, 9.0), kv.AddLogin(LOGIN, 9.0))
+    assert can(replica, FIRST) == [UNKNOWN] * 4
+    run(replica, ROOT, kv.RemoveSignIn(FIRST))
+    run(replica, ada, kv.RemoveSignIn(LOGIN))
+    assert sorted(replica.machine.auth.logins) == [LOGIN, FIRST]
+    results = run(replica, by_token(LOGIN), exists, kv.GetSignIn(LOGIN), kv.RemoveSignIn(FIRST), exists)
+    assert [getattr(result, "code", "") for result in results] == ["", AuthFailure.TOKEN_UNKNOWN] * 2
+
+
 def test_the_operations_need_their_feature_level():
-    for operation in (kv.SetOwnPassword(HASH), kv.AddOwnToken("x", FIRST), kv.RevokeOwnToken("x"), kv.ListOwnTokens()):
+    for operation in (
+        kv.SetOwnPassword(HASH),
+        kv.AddOwnToken("x", FIRST),
+        kv.RevokeOwnToken("x"),
+        kv.ListOwnTokens(),
+        kv.AddSignIn(FIRST, 9.0),
+        kv.RemoveSignIn(FIRST),
+        kv.GetSignIn(FIRST),
+    ):
         assert unmet_requirement([operation], LEVEL_3).level == LEVEL_4
 
 
