@@ -13,11 +13,11 @@ from replica.console.middleware import without_prefix
 from replica.teams import ROOT_PREFIX, is_team_name, team_prefix
 
 TEAMS_PATH: Final = "/t"
+NATIVE_API: Final = "/api/synod/"
 
 NO_TEAM: Final = f"This console serves several teams, each under its own URL: add {TEAMS_PATH}/TEAM to its address"
 
 _TEAM_URL: Final = re.compile(rf"{TEAMS_PATH}/([^/]+)")
-_NATIVE_API: Final = "/api/synod/"
 
 
 class TeamMiddleware:
@@ -30,7 +30,7 @@ class TeamMiddleware:
         if scope["type"] == "http":
             if (match := _TEAM_URL.match(scope["path"])) and is_team_name(match[1]):
                 scope = {**without_prefix(scope, match[0]), "team": match[1]}
-            elif scope["path"].startswith(_NATIVE_API):
+            elif scope["path"].startswith(NATIVE_API):
                 # Synod's own clients know only the console's address, and name their key prefix.
                 scope = {**scope, "team": _team_of_prefix(QueryParams(scope["query_string"]).get("prefix", ""))}
         await self._app(scope, receive, send)

@@ -26,7 +26,7 @@ from replica.console.mlflow.proxy import ArtifactProxy, to_file_infos
 from replica.console.mlflow.traces import routes as trace_routes
 from replica.console.mlflow.traces.otlp import export_spans
 from replica.console.mlflow.unserved import DISABLED, UI_RESPONSES, unserved_error
-from replica.console.teams import NO_TEAM, lacks_team
+from replica.console.teams import NATIVE_API, NO_TEAM, lacks_team
 from replica.console.visitors import Visitors
 from replica.datasets.content import errors as content_errors
 from replica.metadata import errors as metadata_errors
@@ -195,9 +195,11 @@ class MlflowApi:
             return UI_RESPONSES[method, path]
         request.state.route, handler, params = self._route(method, path)
         if lacks_team(request):
-            if "prefix" in request.query_params:  # Synod's own client, which then tries the store's other consoles
+            if not path.startswith(NATIVE_API):
+                raise MlflowError("ENDPOINT_NOT_FOUND", f"{NO_TEAM} in MLFLOW_TRACKING_URI. Nothing was changed.")
+            # New teams get the artifact root of the default store, and recording that root asks the console.
+            if request.query_params.get("prefix") != request.app.state.settings.prefix:
                 return _json({"message": "it serves only the stores of teams"}, 421)
-            raise MlflowError("ENDPOINT_NOT_FOUND", f"{NO_TEAM} in MLFLOW_TRACKING_URI. Nothing was changed.")
         if is_from_ui and self._visitors is not None:
             caller = await self._visitors.caller_of(request)
             return await self._clients.serve_session(caller, lambda store: handler(store, request, params))

@@ -2,18 +2,25 @@
 
 import asyncio
 import re
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from click.testing import CliRunner
 
+import synod
+from replica.cli import main
 from replica.client import connect_async
 from replica.metadata import AsyncMetadata
+from replica.metadata.storage.file_paths import prefix_tag
+from replica.metadata.tracking.connections import CONNECTIONS
 from replica.passwords import password_token
 from replica.teams import team_prefix
 from tests.integration.access import rules
 from tests.integration.access.support import add_team, add_user, authorization, console_client, post_form
+from tests.integration.console.support import served
 from tests.support.mlflow import console_process, mlflow_python, run_script
-from tests.support.mlflow_routes import API, Scenario
+from tests.support.mlflow_routes import API, NATIVE, Scenario
 from tests.support.nodes import nodes
 
 ROOT, ANN, BOB = (password_token(name, "secret") for name in ("root", "ann", "bob"))
@@ -193,3 +200,39 @@ except mlflow.MlflowException as error:
                 assert re.findall("result (.*)", output) == [f"{user} 1 {user} 1", "PERMISSION_DENIED"]
 
     await asyncio.to_thread(run, mlflow_python())
+
+
+@pytest.mark.heavy
+async def test_a_native_client_moves_its_teams_files_through_the_console(site, tmp_path, monkeypatch):
+    def run(*arguments, token=ROOT):
+        result = CliRunner().invoke(main, list(arguments), env={"SYNOD_TOKEN": token}, catch_exceptions=False)
+        assert result.exit_code == 0, result.output
+
+    def train(url):
+        run("md", "root", str(site.root), "--console", url)
+        run("team", "add", "speech")
+        run("team", "add-member", "speech", "ann")
+        monkeypatch.setenv("SYNOD_PREFIX", "speech")
+        monkeypatch.setenv("SYNOD_TOKEN", ANN)
+        (tmp_path / "weights").write_text("content")
+        try:
+            with synod.start_run("run") as training:
+                training.log_model(tmp_path / "weights", "net")
+            return Path(synod.download("net@1")).read_text()
+        finally:
+            CONNECTIONS.close()
+
+    monkeypatch.delenv("SYNOD_ARTIFACTS")
+    monkeypatch.setenv("SYNOD_ENDPOINTS", site.address)
+    monkeypatch.setenv("SYNOD_HOME", str(tmp_path / "home"))
+    monkeypatch.setattr("replica.metadata.storage.artifact_root._has_directory", lambda _route: False)
+    async with served(site.address, artifacts=str(site.root), teams=True) as url:
+        assert await asyncio.to_thread(train, url) == "content"
+    (stored,) = site.root.rglob("weights")
+    assert stored.relative_to(site.root).parts[1].startswith(prefix_tag(team_prefix("speech")))
+    assert (await AsyncMetadata(site.admin, prefix=team_prefix("speech")).lookup("net@1")).custom[
+        "synod.author"
+    ] == "ann"
+    for prefix, status in (("teams/speech/md/", 403), ("teams/vision-2/md/", 403), ("md/", 403), ("x/", 421)):
+        query = {"prefix": prefix, "path": str(stored.relative_to(site.root))}
+        assert (await site.client.get(NATIVE + "content", params=query, headers=bearer(BOB))).status_code == status
