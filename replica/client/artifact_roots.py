@@ -45,7 +45,10 @@ async def write_root(store: AsyncStore, prefix: str, record: RootRecord) -> None
     request = wire.SetArtifactRootRequest(
         cluster=store.cluster, prefix=prefix, root=record.root, consoles=record.consoles
     )
-    await _admin(store).call("SetArtifactRoot", request.SerializeToString(), store.options.timeout_s)
+    try:
+        await _admin(store).call("SetArtifactRoot", request.SerializeToString(), store.options.timeout_s)
+    except Unsupported as error:
+        raise Unsupported(f"the root was not recorded: upgrade all replicas first ({error.reason})") from None
 
 
 def _admin(store: AsyncStore) -> AdminCaller:

@@ -25,7 +25,7 @@ from starlette.responses import JSONResponse, Response
 from replica.atomic_files import write_atomically
 from replica.client.errors import PermissionDenied
 from replica.console.artifacts.responses import content_disposition, file_response
-from replica.console.artifacts.root import ArtifactRoot, check_path
+from replica.console.artifacts.root import ArtifactRoot, PendingFile, check_path
 from replica.console.artifacts.scope import ArtifactScope
 from replica.datasets.content.console_client import API, API_HEADER
 from replica.datasets.content.errors import NoData
@@ -44,7 +44,8 @@ PROBE_LIFETIME_S: Final = 10.0
 """An older probe is replaced before it is reported, so that no copy of the root has the current one."""
 
 WRITE_BYTES: Final = 4 << 20
-"""One buffer of this size is written while the next arrives."""
+WRITE_CHUNKS_MAX: Final = 1024
+"""One batch of this size is written while the next arrives."""
 
 ETAGS_BYTES_MAX: Final = 2 << 20
 
@@ -169,14 +170,14 @@ class FileApi:
         file = await asyncio.to_thread(self._root.create, path, size)
         writing = asyncio.ensure_future(asyncio.sleep(0))
         try:
-            buffer = bytearray()
+            chunks, pending = list[bytes](), 0
             async for chunk in request.stream():
-                buffer += chunk
-                if len(buffer) >= WRITE_BYTES:
+                chunks.append(chunk)
+                if (pending := pending + len(chunk)) >= WRITE_BYTES or len(chunks) >= WRITE_CHUNKS_MAX:
                     await writing
-                    writing, buffer = asyncio.ensure_future(asyncio.to_thread(file.write, buffer)), bytearray()
+                    writing, chunks, pending = asyncio.ensure_future(asyncio.to_thread(_write_all, file, chunks)), [], 0
             await writing
-            await asyncio.to_thread(file.write, buffer)
+            await asyncio.to_thread(_write_all, file, chunks)
             if file.digest != digest:
                 raise InvalidValue(f"{path!r} changed while it was sent, and was not stored: finish writing it first")
             await asyncio.to_thread(file.commit)
@@ -247,6 +248,11 @@ class FileApi:
 
     def _stored(self, path: str) -> StoredDirectory:
         return StoredDirectory(to_location(self._root.uri), path, None)
+
+
+def _write_all(file: PendingFile, chunks: list[bytes]) -> None:
+    for chunk in chunks:
+        file.write(chunk)
 
 
 def _number(text: str | None, what: str) -> int:
