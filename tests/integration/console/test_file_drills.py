@@ -105,6 +105,8 @@ def drill(directory):
         browser.find_element("name", "token").send_keys(tokens[2] + "\n")
         wait_until(lambda: browser.current_url.endswith("/runs"), "signing in")
         exchange_files(writer, reader, browser, url)
+    for host in site.hosts:
+        host.destroy()
 
 
 def peak_megabytes(status):
