@@ -20,6 +20,7 @@ from replica.metadata.backend import Backend
 from replica.metadata.errors import RunLost, WrongState
 from replica.metadata.lifecycle.records import Begin, End, Header
 from replica.metadata.model import COMPLETE, RUN_TYPE, Artifact, Execution, now_ms
+from replica.metadata.storage.artifact_root import RootAccess, RootLocator
 from replica.metadata.tracking.file_queue import FileQueue
 from replica.metadata.tracking.files import UploadFailed
 from replica.metadata.tracking.flusher import ANSWER_TIMEOUT_S, RETRY_S, UPLOAD_EVERY_S, Flusher
@@ -94,7 +95,7 @@ class Owner:
             if not self._config.offline:
                 work = (self._keep_lease(), self._keep_uploading())
                 self.recorder.files.execute = lambda work: self._call(partial(self.flusher.run_file_work, work))
-                self.recorder.find_root = partial(self._call, self.flusher.find_root)
+                self.recorder.find_root = self._find_root
                 self._tasks = [asyncio.create_task(each, name="synod-run") for each in work]
             if params or not self.header.id:
                 await self.flusher.flush_briefly(ANSWER_TIMEOUT_S)
@@ -128,6 +129,15 @@ class Owner:
         if not self.ended and not self._config.offline:
             await self.flusher.flush()
             await self.recorder.files.flush()
+
+    def _find_root(self) -> RootAccess | None:
+        if threading.current_thread() is not self._thread:
+            return self._call(self.flusher.find_root)
+        # The caller blocks the run's own event loop, as a signal handler does, so this takes another connection.
+        prefix, options = self.header.prefix, self._config.storage_options
+        with suppress(SynodError), Store(self.header.url, replace(self._config.options, drain_s=0.0)) as store:
+            return store.call(lambda inner: RootLocator(inner, prefix).upload_target("", options))
+        return None
 
     def _call(self, work: Callable[[], Coroutine[Any, Any, R]]) -> R:
         """Run ``work`` on the run's event loop, from another thread. Raises `Closed`."""

@@ -1,14 +1,17 @@
 """Clients that have only endpoints and a token, and reach the store's artifact root through its consoles."""
 
+import asyncio
 import hashlib
 import http.server
 import itertools
 import json
+import multiprocessing
 import os
 import pickle
 import random
 import shutil
 import threading
+from concurrent.futures import ProcessPoolExecutor
 from contextlib import ExitStack, contextmanager, nullcontext
 from urllib.parse import urlsplit
 
@@ -408,6 +411,21 @@ def test_the_file_api_changes_no_file_and_keeps_callers_to_their_rights(site, mo
         assert status("GET", "", "", route="root") == 401
     assert site.stored() == ["net"]
     assert site.download("kept").read_bytes() == b"weights"
+
+
+async def test_an_asyncio_program_may_upload_while_it_blocks_its_loop_and_from_a_worker(site):
+    site.record(site.console()[0])
+    store = synod.connect_async(timeout_s=60)
+    async with store, synod.AsyncMetadata(store, prefix=site.prefix).execution("synod.run") as run:
+        assert run.store_artifact(b"1", "blocking", None, None)
+        assert await run.log_artifact(b"2", "awaited")
+        with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
+            await asyncio.wrap_future(pool.submit(log_in_worker, run))
+    assert site.stored() == ["awaited", "blocking", "worker"]
+
+
+def log_in_worker(run):
+    assert run.store_artifact(b"3", "worker", None, None)
 
 
 def test_progress_counts_each_byte_once_when_an_upload_fails_over(site, monkeypatch):
