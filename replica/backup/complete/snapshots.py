@@ -6,6 +6,7 @@ takes no lock. A snapshot names the parts of a stream of keys, and of a catalog 
 
 from __future__ import annotations
 
+import hashlib
 import os
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
@@ -48,8 +49,6 @@ class StoreFiles(msgspec.Struct, frozen=True, kw_only=True):
 class CompleteSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """One complete backup. The header and footer are those of the backup file that its keys make up."""
 
-    format: str = FORMAT
-    version: int = VERSION
     header: BackupHeader
     footer: BackupFooter
     keys: list[Digest]
@@ -68,6 +67,19 @@ class CompleteSnapshot(msgspec.Struct, frozen=True, kw_only=True):
         return [f"{store.prefix} {each}; {advice}" for store in self.stores for each in store.rewritten]
 
 
+class _Document(msgspec.Struct, frozen=True, kw_only=True):
+    """The file of a snapshot. The users are in no blob, so it needs a checksum of its own."""
+
+    format: str = FORMAT
+    version: int = VERSION
+    checksum: str
+    snapshot: msgspec.Raw
+
+
+def _checksum(content: msgspec.Raw) -> str:
+    return hashlib.sha256(msgspec.json.format(content, indent=-1)).hexdigest()
+
+
 class CompleteBackups:
     """The complete backups at one location. Methods raise `ContentError`."""
 
@@ -81,11 +93,17 @@ class CompleteBackups:
 
     def read(self, name: str) -> CompleteSnapshot:
         """Read a snapshot."""
-        return self.repository.read_document(name, CompleteSnapshot, FORMAT, VERSION)
+        document = self.repository.read_document(name, _Document, FORMAT, VERSION)
+        with suppress(msgspec.DecodeError):
+            if _checksum(document.snapshot) == document.checksum:
+                return msgspec.json.decode(document.snapshot, type=CompleteSnapshot)
+        raise BackupError(f"the snapshot {name} is damaged: it does not match its checksum")
 
     def add(self, snapshot: CompleteSnapshot) -> str:
         """Write a snapshot whose blobs are all there, and return its name."""
-        return self.repository.add_document(snapshot, hash_path(snapshot.header.cluster).decode())
+        content = msgspec.Raw(msgspec.json.encode(snapshot))
+        document = _Document(checksum=_checksum(content), snapshot=content)
+        return self.repository.add_document(document, hash_path(snapshot.header.cluster).decode())
 
     def choose(self, name: str | None) -> str:
         """Return the name of an existing snapshot; by default the newest, if it supersedes the others.

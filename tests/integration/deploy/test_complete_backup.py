@@ -4,6 +4,7 @@ import hashlib
 import json
 import os
 import shutil
+import tarfile
 import time
 from pathlib import Path
 
@@ -13,7 +14,7 @@ import pytest
 from replica.backup.complete import creation, locks
 from replica.backup.complete.locks import RepositoryLock
 from replica.backup.complete.pruning import prune
-from replica.backup.complete.snapshots import CompleteBackups, CompleteSnapshot, StoreFiles
+from replica.backup.complete.snapshots import VERSION, CompleteBackups, CompleteSnapshot, StoreFiles
 from replica.cli import backup as backup_command
 from replica.client import connect
 from replica.metadata import Metadata
@@ -24,6 +25,8 @@ from replica.metadata.traces.model import Span, Trace, TraceInfo
 from replica.metadata.traces.store import open_traces
 from replica.metadata.tracking import files
 from replica.storage.snapshots.backup import BackupFooter, BackupHeader
+from tests.support.containers import PROJECT
+from tests.support.nodes import shared_nodes
 from tests.support.restores import restorable_store
 from tests.support.traces import read_traces
 from tests.unit.metadata.maintenance.support import NOTES, content_of, files_in, train
@@ -278,6 +281,41 @@ def test_odd_keys_and_addresses_keep_no_other_store_from_being_saved_and_restore
     assert not any(outside.iterdir())
 
 
+@pytest.mark.parametrize("version", range(1, VERSION + 1))
+def test_a_sample_of_each_format_is_restored(root, tmp_path, version):
+    with tarfile.open(PROJECT / "tests" / "formats" / "complete-backup" / f"{version}.tar.xz") as archive:
+        archive.extractall(tmp_path, filter="data")
+    assert "1 users" in synod("restore backup --endpoints file:new").stdout
+    assert "copied 5 of 5" in synod(f"restore backup --files --artifacts {root}").stdout
+    with connect("file:new") as store:
+        md = Metadata(store, prefix="vision/")
+        assert (store.get("plain").value, content_of(md.resolve("net@best"))) == (b"1", b"weights0")
+        assert [trace.files for trace in traces_of(md)] == [{"a.png": b"image"}]
+
+
+@pytest.mark.heavy
+def test_a_survivor_is_backed_up_with_the_files_in_its_recorded_root(cluster, vision, root, tmp_path, monkeypatch):
+    (path := root / "table.csv").write_text("1")
+    vision.define_type("Data")
+    vision.put_artifact("Data", uri=str(path))
+    synod(f"md root {root} --prefix vision/")
+    monkeypatch.delenv("SYNOD_ARTIFACTS")
+    reports = [back_up(), back_up("--no-quorum")]
+    data = cluster._cluster.config(1).data
+    cluster.stop()
+    reports.append(back_up(f"--data {data}"))
+    assert [report["stores"][0]["files"] for report in reports] == [4, 4, 4]
+    assert [report["possibly_behind"] for report in reports[:2]] == [False, True]
+
+
+@pytest.mark.heavy
+def test_a_cluster_without_a_total_order_has_only_keys(root, tmp_path):
+    with shared_nodes(tmp_path, 1, protocol__name="abd") as url, connect(url) as store:
+        store.put("plain", "1")
+        assert (back_up(f"--endpoints {url} --keep 1")["keys"]) == 1
+    assert "1 keys" in synod("restore backup --rehearse").stdout
+
+
 @pytest.mark.parametrize(
     ("command", "status", "message"),
     [
@@ -326,7 +364,7 @@ def test_nothing_is_pruned_beside_a_backup_or_a_damaged_snapshot(tmp_path):
         (part,) = backups.repository.save_lines([b"1\n"], verify=False)
         assert prune(backups, new, 1).postponed
     damaged = tmp_path / "cluster" / "snapshots" / f"{add_snapshot(backups, 3)}.json"
-    damaged.write_text("{")
+    damaged.write_text(damaged.read_text().replace('"c"', '"d"'))
     with pytest.raises(BackupError, match="nothing was pruned"):
         prune(backups, new, 1)
     damaged.unlink()
