@@ -13,23 +13,30 @@ from pathlib import Path
 import click
 
 from tests.model import clusters
+from tests.model.copies import planted as copy_bugs
+from tests.model.copies import rules as copy_rules
+from tests.model.copies.machine import CopySearch
 from tests.model.machine import Search
 from tests.model.planted import PLANTED
 from tests.model.rules import RULES
+
+BUGS = PLANTED | copy_bugs.PLANTED
+RULE_NAMES = sorted({rule.function.__name__ for rule in (*RULES, *copy_rules.RULES)})
 
 
 @click.command(help=__doc__)
 @click.option("--steps", default=10_000, show_default=True)
 @click.option("--seed", type=int, help="By default a fresh one.")
+@click.option("--copies", is_flag=True, help="Search among several stores, with backups, restores and imports.")
 @click.option("--thorough", is_flag=True, help="Read through all entry points after each step, not through one.")
 @click.option("--replicas", is_flag=True, help="Use three replica processes, with lag and kills.")
 @click.option("--shrink/--no-shrink", default=True, help="Shorten a failure's steps, for up to five minutes.")
 @click.option(
-    "--rule", "only", multiple=True, type=click.Choice([rule.function.__name__ for rule in RULES]), metavar="NAME",
+    "--rule", "only", multiple=True, type=click.Choice(RULE_NAMES), metavar="NAME",
     help="Choose only among the named rules.",
 )  # fmt: skip
-@click.option("--plant", type=click.Choice(list(PLANTED)), help="Plant this bug first.")
-def main(*, only, plant, steps, seed, thorough, replicas, shrink):
+@click.option("--plant", type=click.Choice(list(BUGS)), help="Plant this bug first.")
+def main(*, only, plant, steps, seed, copies, thorough, replicas, shrink):
     seed = secrets.randbelow(10**9) if seed is None else seed
     click.echo(f"seed {seed}")
     logging.disable(logging.WARNING)
@@ -39,9 +46,12 @@ def main(*, only, plant, steps, seed, thorough, replicas, shrink):
         clusters.replica_processes(Path(directory), seed)
         if replicas
         else clusters.in_process(Path(directory)) as cluster,
-        PLANTED[plant].patch() if plant else contextlib.nullcontext(),
+        BUGS[plant].patch() if plant else contextlib.nullcontext(),
     ):
-        search = Search(cluster, thorough=thorough, only=only)
+        if copies:
+            search = CopySearch(Path(directory), only=only)
+        else:
+            search = Search(cluster, thorough=thorough, only=only)
         try:
             search.run(seed, steps, shrink=shrink)
         except Exception:  # noqa: BLE001 - its notes hold the steps

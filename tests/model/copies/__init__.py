@@ -1,0 +1,1 @@
+"""The model test of several stores, with backup, rollback, cloning, export, import and restore between them."""

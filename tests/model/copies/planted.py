@@ -1,0 +1,34 @@
+"""Planted bugs in restore and import. The first is how release 0.4.0 matched objects."""
+
+from replica.metadata.transfer.edges import EdgeLoader
+from replica.metadata.transfer.matching import Matcher
+from replica.metadata.transfer.points import PointLoader
+from tests.model.planted import PlantedBug
+
+
+async def _trust_serial_numbers(original, self, way, *arguments):
+    return way in {"id", "origin"} or await original(self, way, *arguments)
+
+
+def _overlook_resumes(_original, _self, _record):
+    return None
+
+
+async def _overlook_moves(_original, _self, _edge, _revision):
+    return False
+
+
+PLANTED = {
+    "serial-numbers": PlantedBug(
+        Matcher, "_is_evidence", _trust_serial_numbers,
+        "train back_up_cluster back_up roll_back restore", r"(runs|versions): .* are missing|of another run",
+    ),
+    "discarded-points": PlantedBug(
+        PointLoader, "compare_attempts", _overlook_resumes,
+        "record_run log resume export_all restore", r"or discarded ones",
+    ),
+    "moved-runs": PlantedBug(
+        EdgeLoader, "_is_moved", _overlook_moves,
+        "record_run move_run export_all restore", r"experiments of run",
+    ),
+}  # fmt: skip
