@@ -48,9 +48,9 @@ REASONS = {
         Metadata.put_input, Metadata.put_output, Metadata.update, Run.add_output, Run.output, Run.set,
         POST runs/log-inputs
     """,
-    "it copies, moves or converts a whole store, and the model has one; see tests/unit/metadata/maintenance": """
-        Metadata.backup, Metadata.relocate, Metadata.restore, Metadata.upgrade,
-        md backup, md import, md relocate, md restore, md takeover, md upgrade
+    "it is the command for a call that has a rule in tests/model/copies": "md backup, md import, md restore",
+    "it moves or converts a whole store; see tests/unit/metadata/maintenance": """
+        Metadata.relocate, Metadata.upgrade, md relocate, md takeover, md upgrade
     """,
     "it writes a tag or a parameter that only MLflow's API reads; see tests/unit/metadata/mlflow": """
         POST runs/log-model, PATCH logged-models/{model_id}/tags, DELETE logged-models/{model_id}/tags/{tag_key},

@@ -5,10 +5,11 @@ import click
 import synod
 from replica.cli.md import group
 from replica.console import actions
+from tests.model.copies.rules import RULES as COPY_RULES
 from tests.model.guard import calls_with_reasons, public_calls
 from tests.model.rules import RULES
 
-WITH_RULES = {call for rule in RULES for call in (*rule.calls, *rule.also)}
+WITH_RULES = {call for rule in (*RULES, *COPY_RULES) for call in (*rule.calls, *rule.also)}
 
 
 def unclassified():

@@ -27,7 +27,7 @@ from replica.metadata.transfer.traces import TraceLoader
 
 R = TypeVar("R")
 
-BATCH_OBJECTS: Final = 24
+BATCH_OBJECTS: Final = 96
 BATCH_EDGES: Final = 40
 BATCH_TRACES: Final = 64
 

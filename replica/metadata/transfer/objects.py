@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import itertools
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
@@ -40,7 +40,7 @@ from replica.metadata.objects.params import put_params
 from replica.metadata.objects.tags import TAGS_MAX, split_tags
 from replica.metadata.objects.writer import new_object
 from replica.metadata.storage.codec import encode
-from replica.metadata.storage.transaction import TransactionBuilder
+from replica.metadata.storage.transaction import OPERATIONS_MAX, TransactionBuilder
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.tracking.recorder import validate_params
 from replica.metadata.transfer.matching import uid_of
@@ -56,6 +56,12 @@ TAGS_WITH_OBJECT: Final = TAGS_MAX // 2
 
 DECISIONS_MAX: Final = 16
 """How often an object is planned again while other clients take its name or number."""
+
+_OBJECT_OPERATIONS: Final = 7
+"""An object, the keys of its provenance, and an index entry or a reference to its files."""
+
+_SHARED_OPERATIONS: Final = 16
+"""The conditions on the layout and the types, and the audit record."""
 
 _CLASSES: Final[dict[str, Any]] = {"artifact": Artifact, "execution": Execution, "context": Context}
 
@@ -98,12 +104,11 @@ class ObjectLoader:
             await self._remember([record for record in batch if self._decisions[record.id].remember])
 
     async def _add_all(self, records: Sequence[ObjectRecord]) -> None:
-        if not records:
-            return
         for name in dict.fromkeys(record.type for record in records):
             await self._backend.types.define_built_in(name)
         with suppress(AlreadyExists, InvalidValue):
-            await self._create_batch(records)
+            for group in _by_transaction(records):
+                await self._create_batch(group)
             return
         # Rare: the store has changed since the plan was made, or the source contradicts itself.
         for record in (record for record in records if not self._decisions[record.id].id):
@@ -287,8 +292,24 @@ class ObjectLoader:
                 item = await txn.get(key)
                 txn.put(key, b" ".join(dict.fromkeys([*(item.value.split() if item else ()), b"%d" % identity])))
 
-        if ids:
+        if ids:  # two operations each
             await self._backend.db.transact(None, build, prefetch=list(ids))
+
+
+def _by_transaction(records: Sequence[ObjectRecord]) -> Iterator[list[ObjectRecord]]:
+    """Group records by an estimate of their conditions and writes, since building too large a transaction is slow."""
+    group: list[ObjectRecord] = []
+    operations = 0
+    for record in records:
+        claims = (record.name is not None) + (record.external_id is not None) + 2 * bool(record.asset)
+        own = _OBJECT_OPERATIONS + 2 * (claims + min(len(record.tags), TAGS_WITH_OBJECT))
+        if group and operations + own > OPERATIONS_MAX - _SHARED_OPERATIONS:
+            yield group
+            group, operations = [], 0
+        group.append(record)
+        operations += own
+    if group:
+        yield group
 
 
 def active_stage(record: ObjectRecord) -> str | None:

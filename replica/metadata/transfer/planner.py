@@ -9,6 +9,7 @@ import msgspec
 
 from replica.metadata.assets.renaming import RETIRED
 from replica.metadata.batching import batched
+from replica.metadata.mlflow.models.mapping import is_prompt
 from replica.metadata.model import REGISTERED_MODEL_TYPE, RESERVED, AnyObject, Artifact, Asset
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.transfer.conflicts import ConflictResolver, suffix_of
@@ -110,14 +111,18 @@ class ImportPlanner:
         for asset in await self._metadata.assets():
             assets[asset.id] = assets[asset.name] = asset
         used = self._source.assets if self._scope is None else {record.asset for record in self.selected()}
-        for name, kind in self._source.assets.items():
-            renamed = _renamed(name, [assets[each] for each in self._counterparts.get(name, ()) if each in assets])
-            if renamed is not None:
+        namesakes = [assets[name] for name in self._source.assets if name in assets]
+        heads = await self._metadata.backend.models.heads(namesakes, await self._metadata.revision())
+        kinds_here = {head.asset.name: "prompt" if is_prompt(head.tags) else head.asset.kind for head in heads}
+        for name, stored_kind in self._source.assets.items():
+            kind = "prompt" if name in self._source.prompts else stored_kind
+            counterparts = [assets[each] for each in self._counterparts.get(name, ()) if each in assets]
+            if (renamed := _renamed(name, counterparts)) is not None:
                 self.plan.asset_names[name] = renamed
                 report.renamed += [f"the {kind} {name} is {renamed} here"] * (name in used)
-            elif name in assets and assets[name].kind != kind:
+            elif kinds_here.get(name, kind) != kind and assets[name] not in counterparts:
                 renamed = self.plan.asset_names[name] = f"{name}~{suffix_of(self._source)}"
-                conflict = f"{name} is a {assets[name].kind} here and a {kind} in the import; imported as {renamed}"
+                conflict = f"{name} is a {kinds_here[name]} here and a {kind} in the import; imported as {renamed}"
                 report.conflicts += [conflict] * (name in used)
 
 

@@ -8,7 +8,8 @@ from collections.abc import Iterable, Iterator
 from contextlib import ExitStack
 from typing import IO, Final, TypeVar
 
-from replica.metadata.model import EXPERIMENT, AssetKind
+from replica.metadata.mlflow.models.mapping import is_prompt
+from replica.metadata.model import EXPERIMENT, MODEL_TYPE, REGISTERED_MODEL_TYPE, AssetKind
 from replica.metadata.transfer.records import (
     AliasRecord,
     AssetRecord,
@@ -41,6 +42,8 @@ class StagedRecords:
         self.aliases: list[AliasRecord] = []
         self.left_out: list[LeftOut] = []
         self.experiments: set[str] = set()
+        self.prompts: set[str] = set()
+        """The names of the models that are prompts."""
         self.producers: dict[str, str] = {}
         """The id of the execution that produced each artifact."""
         self._files: dict[type, IO[bytes]] = {
@@ -51,10 +54,17 @@ class StagedRecords:
     def add(self, record: SourceRecord) -> None:
         """Add a record. Call it only before `read`."""
         match record:
-            case ObjectRecord() | PointsRecord() | TraceRecord():
-                pickle.dump(record, self._files[type(record)])
-                if isinstance(record, ObjectRecord) and record.type == EXPERIMENT:
+            case ObjectRecord():
+                pickle.dump(record, self._files[ObjectRecord])
+                if record.type == EXPERIMENT:
                     self.experiments.add(record.id)
+                elif record.type == REGISTERED_MODEL_TYPE and record.name and is_prompt(record.tags):
+                    self.prompts.add(record.name)
+                    self.assets.setdefault(record.name, "model")  # it may have no versions
+                elif record.type == MODEL_TYPE and is_prompt(record.tags):  # a filtered export may lack the context
+                    self.prompts.add(record.asset)
+            case PointsRecord() | TraceRecord():
+                pickle.dump(record, self._files[type(record)])
             case EdgeRecord():
                 self.edges.append(record)
                 if record.kind == "output":

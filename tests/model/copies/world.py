@@ -157,6 +157,10 @@ def interrupted(writes):
         outcome.is_complete = True
 
 
+def _content(version):
+    return Path(to_location(version.uri)).read_bytes()
+
+
 async def _drop_serials(md):
     md.backend.db._serials._block = range(0)
 
@@ -205,5 +209,5 @@ async def _read_state(md, tokens):
             is_prompt=TEMPLATE in tags[each.id],
         )
         if not (version.is_purged or version.is_prompt):
-            assert Path(to_location(each.uri)).read_bytes() == b"%d" % token, f"{each.name} serves other weights"
+            assert _content(each) == b"%d" % token, f"{each.name} serves other weights"
     return state, ids

@@ -12,6 +12,7 @@ from replica.cli import main
 from replica.cli.exit_status import NOT_FOUND
 from replica.metadata import InvalidValue, Metadata, NotFound
 from replica.metadata.lifecycle.editing import move_run
+from replica.metadata.mlflow.entities import Pair
 from replica.metadata.mlflow.store import MlflowStore
 from replica.metadata.objects import writer
 from replica.metadata.transfer import export, import_records
@@ -135,6 +136,17 @@ def test_prompts_are_merged_only_if_their_templates_are_equal(md, team):
     assert add(team, records_of(md)).renamed == ["system@2 is system@3 here"]
     assert [team.tags(version)[TEMPLATE] for version in team.versions("system")] == ["same", "theirs", "mine"]
     assert team.resolve("system@reviewed").version == "3"
+
+
+def test_a_prompt_does_not_join_a_model_of_its_name(md, team, root):
+    train(team, "a")
+    prompt = [Pair("mlflow.prompt.is_prompt", "true")]
+    call(md, lambda inner: MlflowStore(inner, str(root)).registry.models.create("net", tags=prompt))
+    md.tag(md.publish(md.draft("model", "net")), {TEMPLATE: "text"})
+    (conflict,) = add(team, records_of(md)).conflicts
+    assert conflict.startswith("net is a model here and a prompt in the import")
+    assert [asset.count for asset in team.assets()] == [1, 1]
+    assert not +add(team, records_of(md)).added
 
 
 def test_a_version_names_its_run_by_the_id_that_the_run_has_here(md, team):
