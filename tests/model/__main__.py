@@ -48,10 +48,7 @@ def main(*, only, plant, steps, seed, copies, thorough, replicas, shrink):
         else clusters.in_process(Path(directory)) as cluster,
         BUGS[plant].patch() if plant else contextlib.nullcontext(),
     ):
-        if copies:
-            search = CopySearch(Path(directory), only=only)
-        else:
-            search = Search(cluster, thorough=thorough, only=only)
+        search = CopySearch(Path(directory), only=only) if copies else Search(cluster, thorough=thorough, only=only)
         try:
             search.run(seed, steps, shrink=shrink)
         except Exception:  # noqa: BLE001 - its notes hold the steps

@@ -17,6 +17,7 @@ from replica.datasets.content.manifest import MANIFEST
 from replica.metadata.assets.stored_files import path_in, uri_in
 from replica.metadata.backup.repository import CatalogEntry, SavedFile, Snapshot
 from replica.metadata.identifiers import PROXY, is_external_run_id, padded_native_id
+from replica.metadata.lifecycle.run_directories import private_directory
 from replica.metadata.mlflow.models.locations import proxied_path, proxied_uri
 from replica.metadata.mlflow.store import MlflowStore
 from replica.metadata.model import (
@@ -61,12 +62,16 @@ class FilePlacement:
         """The path in the root for each new object, by its id in the backup."""
         self._run_names: dict[str, str] = {}
         """The names of the directories of runs that lose their MLflow id, by that id."""
+        self._private_names: dict[str, str] = {}
+        """The names for the directories that a console has named after a run's id, by that id."""
         self._run_paths: dict[str, str] = {}
         """The directories of the runs that the store has, by their paths in the backup."""
 
-    def rename_directory(self, run: ObjectRecord, uid: str) -> None:
-        """Name a run's directory after its uid, because another run may have its MLflow id here."""
-        self._run_names[mlflow_run_id(run)] = hash_path(uid).decode()
+    def name_directories(self, run: ObjectRecord, uid: str, *, keeps_run_id: bool) -> None:
+        """Name those directories of a run after its uid whose names another run may have here."""
+        self._private_names[run.id] = hash_path(uid).decode()
+        if not keeps_run_id:
+            self._run_names[mlflow_run_id(run)] = self._private_names[run.id]
 
     async def place(self, record: ObjectRecord, uid: str, here: AnyObject | None) -> None:
         """Decide where an object's files go. Call it for the runs first."""
@@ -121,6 +126,9 @@ class FilePlacement:
         if record.type == FILE_TYPE and (existing := self._run_paths.get(f"{group.root}{group.directory}".lstrip("/"))):
             return existing
         name = self._run_names.get(group.name, group.name)
+        match = re.match(rf"{STORES}/([^/]+)/([0-9]{{1,20}})/", group.directory)
+        if match and group.directory == private_directory(match[1], int(match[2])):
+            name = self._private_names.get(match[2], name)
         if padded_native_id(name) is not None:  # the backup lacks the run, and every store has the same native ids
             name = hash_path(uid).decode()
         directory = re.sub(rf"^{STORES}/[^/]+/", "", group.directory).replace(group.name, name)

@@ -123,8 +123,7 @@ class SnapshotRestorer:
             await placement.place(pair[0], uid_of(source, pair[0]), pair[1])
 
         for run in (record for record in source.read(ObjectRecord) if record.kind == "execution"):
-            if not _keeps_run_id(run, plan):
-                placement.rename_directory(run, uid_of(source, run))
+            placement.name_directories(run, uid_of(source, run), keeps_run_id=_keeps_run_id(run, plan))
         for kind in ("execution", "artifact"):
             owners = (record for record in planner.selected() if record.kind == kind and record.id in self._catalog)
             for batch in batched(owners, BATCH_OBJECTS):

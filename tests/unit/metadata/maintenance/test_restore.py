@@ -12,6 +12,7 @@ from replica.cli import main
 from replica.cli.exit_status import NOT_FOUND
 from replica.metadata import InvalidValue, Metadata, NotFound
 from replica.metadata.lifecycle.editing import move_run
+from replica.metadata.lifecycle.run_directories import private_directory
 from replica.metadata.mlflow.entities import Pair
 from replica.metadata.mlflow.store import MlflowStore
 from replica.metadata.objects import writer
@@ -116,6 +117,16 @@ def test_two_jobs_with_one_key_keep_their_points_and_their_mlflow_files(lab, tea
             target.restore(tmp_path / name, artifacts=tmp_path / "target")
         found = [(curve(target, run), content_of(target.files(run)["notes"])) for run in target.find("Train")]
     assert found == [([3], b"lab"), ([4], b"team")]
+
+
+def test_the_uploads_of_two_runs_with_one_id_and_one_directory_stay_apart(copies, team, root, tmp_path):
+    """A local store keeps its id if an older copy of its directory is put back."""
+    for name, laptop in zip("ab", copies(lambda md: md.define_type("Train", kind="execution")), strict=True):
+        run = laptop.put_execution("Train", name=name)
+        store = call(laptop, lambda inner: inner.backend.files.identity.ensure())[:17] + "0" * 16
+        upload(laptop, run, root / private_directory(store, run.id) / "notes", name.encode())
+        move(laptop, team, tmp_path / "backup")
+    assert [content_of(team.files(run)["notes"]) for run in team.find("Train")] == [b"a", b"b"]
 
 
 def test_experiments_with_one_mlflow_id_stay_apart(md, team, monkeypatch):
