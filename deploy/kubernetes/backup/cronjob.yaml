@@ -24,9 +24,9 @@ spec:
           containers:
             - name: backup
               image: synod
-              args: ["backup", "/backups", "--all", "--keep", "48", "--endpoints", "synod:7001", "--timeout", "60"]
+              args: ["backup", "/backups", "--keep", "48", "--endpoints", "synod:7001", "--timeout", "60"]
               envFrom:
-                - secretRef: # SYNOD_TOKEN, any keys of the artifact root, and SYNOD_TLS_* with paths under /etc/synod/tls
+                - secretRef: # SYNOD_TOKEN, and SYNOD_TLS_* with paths under /etc/synod/tls
                     name: synod-backup
                     optional: true
               resources:
@@ -43,8 +43,6 @@ spec:
               volumeMounts:
                 - name: backups
                   mountPath: /backups
-                - name: scratch
-                  mountPath: /tmp
                 - name: tls
                   mountPath: /etc/synod/tls
                   readOnly: true
@@ -52,8 +50,6 @@ spec:
             - name: backups
               persistentVolumeClaim:
                 claimName: synod-backups
-            - name: scratch # for a temporary copy of the keys
-              emptyDir: {}
             - name: tls
               secret:
                 secretName: synod-backup-tls

@@ -6,4 +6,4 @@ spec:
   accessModes: ["ReadWriteOnce"]
   resources:
     requests:
-      storage: 20Gi # for the keys and files, and what changes in them while the CronJob keeps a snapshot
+      storage: 20Gi # for one backup more than the CronJob keeps

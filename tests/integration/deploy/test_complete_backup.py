@@ -24,6 +24,7 @@ from replica.metadata.storage.addresses import root_uri
 from replica.metadata.traces.model import Span, Trace, TraceInfo
 from replica.metadata.traces.store import open_traces
 from replica.metadata.tracking import files
+from replica.node.clients.access import hash_token
 from replica.storage.snapshots.backup import BackupFooter, BackupHeader
 from tests.support.containers import PROJECT
 from tests.support.nodes import shared_nodes
@@ -279,6 +280,17 @@ def test_odd_keys_and_addresses_keep_no_other_store_from_being_saved_and_restore
     assert "linked/file is not restored" in synod("restore backup --files", 1).stdout
     assert (content_of(vision.resolve("net@1")), (root / "dotted/file").read_text()) == (b"weights0", "dotted")
     assert not any(outside.iterdir())
+
+
+@pytest.mark.heavy
+def test_the_timers_command_prunes_and_refuses_a_reader(root, tmp_path):
+    entries = (f'[[tokens]]\nname = "{r}"\nsha256 = "{hash_token(r)}"\nrole = "{r}"\n' for r in ("admin", "read"))
+    Path("tokens.toml").write_text("".join(entries))
+    line = (PROJECT / "deploy/systemd/synod-backup-all.service").read_text().split("env synod ")[1].splitlines()[0]
+    command = line.replace("${BACKUPS_LOCATION}", "backup").replace("${BACKUPS_KEPT}", "1")
+    with shared_nodes(tmp_path, 1, security__tokens="tokens.toml") as url:
+        for token, status, message in [("admin", 0, "pruned 0"), ("admin", 0, "pruned 1"), ("read", 1, "the users")]:
+            assert message in synod(command, status, env={"SYNOD_ENDPOINTS": url, "SYNOD_TOKEN": token}).output
 
 
 @pytest.mark.parametrize("version", range(1, VERSION + 1))

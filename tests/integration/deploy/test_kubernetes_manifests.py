@@ -169,7 +169,7 @@ async def delete_the_leader(kubectl):
 
 async def restore_a_scheduled_backup(kubectl, directory, image):
     """Run the CronJob once, follow the manual to fetch and restore its backup, and return the new identity."""
-    kubectl("apply", "--warnings-as-errors", "-k", write_overlay(directory / "backup", image, "base/backup"))
+    kubectl("apply", "--warnings-as-errors", "-k", write_overlay(directory / "backup", image, "base/backup-all"))
     kubectl("patch", "cronjob", "synod-backup", "--patch", '{"spec": {"suspend": true}}')
     kubectl("create", "job", "once", "--from=cronjob/synod-backup")
     kubectl("wait", "job/once", "--for=condition=complete", "--timeout=300s")

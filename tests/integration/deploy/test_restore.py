@@ -140,19 +140,16 @@ def test_root_leaves_the_files_to_the_service_user():
     assert {path.stat().st_uid for path in Path("lib").rglob("*")} == {1234}
 
 
-def test_schedules_keep_the_last_backups_and_a_reader_gets_only_keys(tmp_path):
+def test_the_timers_command_keeps_the_last_backups_and_a_reader_gets_only_keys(tmp_path):
     entries = (f'[[tokens]]\nname = "{r}"\nsha256 = "{hash_token(r)}"\nrole = "{r}"\n' for r in ("admin", "read"))
     Path("tokens.toml").write_text("".join(entries))
     line = (PROJECT / "deploy/systemd/synod-backup.service").read_text().split("env synod ")[1].splitlines()[0]
-    timer = line.replace("${BACKUPS_LOCATION}", "complete").replace("${BACKUPS_KEPT}", "1")
-    command = "backup synod-backups --keep 2 --timeout 60 --json"
+    command = line.replace("/var/lib/", "").replace("${BACKUPS_KEPT}", "2") + " --json"
     with shared_nodes(tmp_path, 1, security__tokens="tokens.toml") as url:
         results = [
             json.loads(synod(command, env={"SYNOD_ENDPOINTS": url, "SYNOD_TOKEN": token}).stdout)
             for token in ("admin", "admin", "admin", "read")
         ]
-        for token, status, message in [("admin", 0, "pruned 0"), ("admin", 0, "pruned 1"), ("read", 1, "the users")]:
-            assert message in synod(timer, status, env={"SYNOD_ENDPOINTS": url, "SYNOD_TOKEN": token}).output
     assert sorted(map(str, Path("synod-backups").glob("*.backup"))) == [result["file"] for result in results[1:]]
     assert "only an administrator" in results[-1]["warnings"][0]
 
