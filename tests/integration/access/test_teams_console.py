@@ -236,3 +236,12 @@ async def test_a_native_client_moves_its_teams_files_through_the_console(site, t
     for prefix, status in (("teams/speech/md/", 403), ("teams/vision-2/md/", 403), ("md/", 403), ("x/", 421)):
         query = {"prefix": prefix, "path": str(stored.relative_to(site.root))}
         assert (await site.client.get(NATIVE + "content", params=query, headers=bearer(BOB))).status_code == status
+
+
+@pytest.mark.heavy
+async def test_each_team_has_its_own_data_cache(site, tmp_path, monkeypatch):
+    monkeypatch.setenv("SYNOD_DATA_FOLDER", str(site.root / "stores" / f"{prefix_tag(team_prefix('vision'))}data"))
+    version = await site.md.publish(await site.md.draft("dataset", "t", data={"label": ["classified"]}))
+    page = await enter(site.client, "vision", "").get(f"/artifacts/{version.id}/data", headers=bearer(ANN))
+    assert "<td>classified</td>" in page.text
+    assert list((tmp_path / "cache/teams/vision/notes").iterdir())
