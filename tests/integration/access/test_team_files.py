@@ -1,0 +1,74 @@
+"""A team's files in a shared artifact root: what it has imported, and its uploads to its native runs."""
+
+import pytest
+
+from replica.client import connect_async
+from replica.metadata import AsyncMetadata
+from replica.metadata.mlflow import MlflowStore
+from replica.passwords import password_token
+from tests.integration.access.support import add_user, authorization, console_client
+from tests.support.file_site import FileSite, Refused
+from tests.support.nodes import nodes
+from tests.unit.metadata.transfer.mlflow_sources import CHILD, MODEL, MORE, bring, database
+
+
+@pytest.fixture
+async def team(tmp_path, monkeypatch):
+    """A console that ann calls, and her store as an administrator's native client sees it."""
+    monkeypatch.setenv("SYNOD_ARTIFACTS", str(root := tmp_path / "root"))
+    async with nodes(tmp_path, 1) as cluster:
+        await cluster.start()
+        await cluster.ready()
+        address = cluster.members[1][1]
+        async with connect_async(address, timeout_s=60) as store:
+            for name in ("root", "ann"):
+                await add_user(store.auth, name, "readwrite", "a/")
+            await store.auth.enable()
+        async with (
+            connect_async(address, token=password_token("root", "secret"), timeout_s=60) as admin,
+            console_client(address, root, prefix="a/", shared_artifacts=True) as http,
+        ):
+            http.headers.update(authorization(password_token("ann", "secret")))
+            yield FileSite(http, AsyncMetadata(admin, prefix="a/"), root, tmp_path)
+
+
+async def test_a_team_uploads_to_its_native_runs_registers_and_deletes(team):
+    run = await team.log(None, "model/weights", b"native")
+    await team.put(run, "model/MLmodel", b"uploaded")
+    files = {"weights": b"native", "MLmodel": b"uploaded"}
+    version = await team.register(run, "model")
+    assert await team.tree(run, "model") == await team.proxied(await team.download_uri(version)) == files
+    await team.file("DELETE", await team.uri(run, "model/MLmodel"))
+    assert await team.tree(run, "model") == {"weights": b"native"}
+    assert [path.name for path in team.root.iterdir()] == ["stores"]
+
+
+@pytest.mark.parametrize("was_imported", [False, True])
+async def test_a_team_reads_what_was_imported_for_it(team, tmp_path, monkeypatch, was_imported):
+    for path in (f"1/{CHILD}/artifacts/model/weights", f"1/models/{MODEL}/artifacts/weights"):
+        (file := tmp_path / "mlartifacts" / path).parent.mkdir(parents=True)
+        file.write_text("imported")
+    changes = f"""
+        UPDATE runs SET artifact_uri = 'mlflow-artifacts:/1/{CHILD}/artifacts' WHERE run_uuid = '{CHILD}';
+        UPDATE model_versions SET run_id = '{CHILD}', storage_location = 'mlflow-artifacts:/1/{CHILD}/artifacts/model'
+        WHERE version = 1;
+    """
+    place, store = database(tmp_path / "db", MORE + changes), MlflowStore(team.md, str(team.root))
+    if was_imported:
+        with monkeypatch.context() as patch:
+            patch.setattr("replica.metadata.transfer.mlflow.artifacts.PREFIX", "a/")  # as release 0.4.0 copied them
+            await bring(store, place, copy_artifacts=True)
+        with pytest.raises(Refused, match="403"):
+            await team.proxied(await team.uri(await store.runs.identify(CHILD)))
+    await bring(store, place, copy_artifacts=True)
+    run = await store.runs.identify(CHILD)
+    assert await team.tree(run, "model") == {"weights": b"imported"}
+    for alias in ("champion", "next"):
+        version = await team.md.resolve(f"iris-model@{alias}")
+        assert version.digest
+        assert await team.proxied(await team.download_uri(version.name)) == {"weights": b"imported"}
+    await team.put(run, "model/weights", b"patched")
+    assert await team.native("iris-model@champion") == {"weights": b"patched"}
+    revision = await team.md.revision()
+    await bring(store, place, copy_artifacts=True)
+    assert (await team.md.resolve("iris-model@next")).revision <= revision
