@@ -9,6 +9,7 @@ import msgspec
 
 from replica.datasets.content.manifest import MANIFEST
 from replica.datasets.content.sources import Source, is_web
+from replica.metadata.assets.mounted_versions import with_optional_directory
 from replica.metadata.assets.stored_files import StorageOptions, find_root, map_in_threads, verify_files
 from replica.metadata.check import FAULTS_MAX
 from replica.metadata.model import Artifact
@@ -55,7 +56,7 @@ async def check_files(
             if isinstance(artifact, Artifact) and artifact.uri:
                 is_known = find_root(artifact, roots) or (MANIFEST in artifact.custom and not is_web(artifact.uri))
                 if is_known and (not quick or Source(artifact.uri, storage_options).path is not None):
-                    stored.append(artifact)
+                    stored.append(await with_optional_directory(db, artifact, revision))
                 else:
                     report.external += 1
     trace_files = TraceFiles(await find_roots(db, artifacts), db.keys.prefix.decode(), storage_options)

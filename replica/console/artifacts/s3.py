@@ -98,16 +98,6 @@ class S3Transfers:
             for number in range(1, parts + 1)
         ]
 
-    def version(self, path: str) -> tuple[str, int]:
-        """Return a file's ETag and size."""
-        head = self._call("head_object", Key=self._prefix + path)
-        return head["ETag"], head["ContentLength"]
-
-    def read(self, path: str, start: int, end: int) -> bytes:
-        """Return a range of a file."""
-        target = f"{self._bucket}/{self._prefix}{path}"
-        return bytes(self._source.retry(lambda: self._system.cat_file(target, start=start, end=end)))
-
     def download_url(self, path: str, disposition: str) -> str:
         """Return a URL that reads one file."""
         return self._presign("get_object", path, DOWNLOAD_URL_LIFETIME_S, ResponseContentDisposition=disposition)

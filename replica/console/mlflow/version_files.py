@@ -60,10 +60,12 @@ async def create_version(trees: RunTrees, digests: DigestTasks, store: MlflowSto
     except _CopyNeeded as needed:
         await finder.copy(needed)  # between two transactions, so that other registrations do not wait for it
         created = await versions.create(**fields, find_files=finder.find)
-    if finder.has_pending_files:
+    if finder.has_pending_files or not finder.attempts:  # a copy of a version may inherit pending files
         backend = store.metadata.backend
         _, version = await store.registry.reader.find_version(created.name, created.version, backend.db.newest_revision)
-        await digests.run(complete_manifest(backend, version.id, trees.root.uri), version.uri, DIGEST_WAIT_S)
+        path, paths = trees.root.path_of(version.uri), ProxyPaths(trees.root, store, backend.db.newest_revision)
+        if lists_files(version) and not version.digest and path is not None and await paths.scope.allows(path):
+            await digests.run(complete_manifest(backend, version.id, trees.root.uri), version.uri, DIGEST_WAIT_S)
     return {"model_version": created}
 
 
@@ -72,7 +74,7 @@ class _SourceFiles:
 
     def __init__(self, trees: RunTrees, store: MlflowStore) -> None:
         self._root, self._trees, self._store, self._backend = trees.root, trees, store, store.metadata.backend
-        self._attempts = 0
+        self.attempts = 0
         self._copied: tuple[VersionFiles, list[File]] | None = None
         self._registrations: dict[str, dict[str, Registration]] = {}
         """By the directory of their group, as of the current attempt."""
@@ -80,7 +82,7 @@ class _SourceFiles:
 
     async def find(self, txn: TransactionBuilder, source: Source) -> VersionFiles:
         """Return the files at a source. Raises `_CopyNeeded` and `MlflowError`."""
-        self._attempts, self._registrations, self.has_pending_files = self._attempts + 1, {}, False
+        self.attempts, self._registrations, self.has_pending_files = self.attempts + 1, {}, False
         if self._copied is not None:
             return await self._with_manifest(txn, *self._copied)
         try:
@@ -103,7 +105,7 @@ class _SourceFiles:
         uri = await self._directory_of(files) if files else await self._empty_directory(paths, owner, path)
         if uri is None:
             raise _CopyNeeded(owner.run if owner else 0, role, files)
-        self.has_pending_files = self._attempts > CONDITIONAL_ATTEMPTS or not all(f.digest for _, f in files.values())
+        self.has_pending_files = self.attempts > CONDITIONAL_ATTEMPTS or not all(f.digest for _, f in files.values())
         if self._root.path_of(uri) == path:
             is_patched_in_place = owner is None or await paths.stored_path(owner, join(path, "new")) == join(
                 path, "new"
@@ -168,11 +170,11 @@ class _SourceFiles:
         """Return the entry of an upload, which is pending unless its registration has its content."""
         group = parse_path(self._root.uri_of(path))
         registration = (await self._read_registrations(txn, path)).get(group.inner) if group else None
-        is_current = self._attempts <= CONDITIONAL_ATTEMPTS
+        is_current = self.attempts <= CONDITIONAL_ATTEMPTS
         return to_entry(path.rpartition("/")[2], registration.content if registration and is_current else None)
 
     async def _read_registrations(self, txn: TransactionBuilder, path: str) -> dict[str, Registration]:
-        if (group := parse_path(self._root.uri_of(path))) is None or self._attempts > CONDITIONAL_ATTEMPTS:
+        if (group := parse_path(self._root.uri_of(path))) is None or self.attempts > CONDITIONAL_ATTEMPTS:
             return {}
         if group.directory not in self._registrations:
             items = await txn.get_prefix(self._backend.keys.file_records_of(group.group)[0])

@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 
 from replica.client.errors import PermissionDenied
 from replica.datasets.content.sources import Source
+from replica.metadata.assets.mounted_versions import with_optional_directory
 from replica.metadata.assets.stored_files import StoredFile, find_root, path_in
 from replica.metadata.batching import map_concurrently
 from replica.metadata.mlflow.store import MlflowStore
@@ -41,6 +42,7 @@ async def read_owners(metadata: AsyncMetadata, roots: Sequence[str], revision: i
     async for page in db.scan_prefix(db.keys.objects, revision):
         objects = [decode_object(item) for item in page]
         artifacts = [obj for obj in objects if isinstance(obj, Artifact) and obj.uri]
+        artifacts = [await with_optional_directory(db, artifact, revision) for artifact in artifacts]
         runs = [obj for obj in objects if isinstance(obj, Execution)]
         infos = await map_concurrently(lambda run: mlflow.runs.describe(run, revision), runs)
         for run, info in zip(runs, infos, strict=True):

@@ -12,6 +12,7 @@ from urllib.parse import unquote
 from msgspec.structs import replace
 
 from replica.metadata.assets.file_tree import LOWEST, Layer, is_within, merge_layers, overlap, to_layer, visible_layers
+from replica.metadata.assets.mounted_versions import find_mounting_run
 from replica.metadata.backend import BackendOwner
 from replica.metadata.errors import NotFound
 from replica.metadata.identifiers import PROXY
@@ -20,7 +21,6 @@ from replica.metadata.lifecycle.stored_runs import StoredRuns
 from replica.metadata.model import DETAILS_PROPERTY, FILE_TYPE, AnyObject, Artifact, Execution
 from replica.metadata.objects.file_registry import MANIFEST, lists_files, path_of
 from replica.metadata.space.released import read_deleted
-from replica.metadata.storage.keys import EdgeCode
 
 if TYPE_CHECKING:
     from replica.datasets.content.manifest import File
@@ -67,18 +67,12 @@ class TreeSelector:
 
     async def of_artifact(self, artifact: Artifact) -> Artifact | TreeSelection:
         """Select an artifact's files. A version without a manifest has whatever its run has at its source."""
-        source = path_of(artifact) if DETAILS_PROPERTY in artifact.custom and not lists_files(artifact) else None
-        if source is None or source.kind != "mlflow" or not artifact.asset:
+        run, source = await find_mounting_run(self._backend.db, artifact, self._revision), path_of(artifact)
+        if run is None or source is None:
             return artifact
-        for run in await self._backend.reader.neighbours(artifact, EdgeCode.PRODUCERS, self._revision, Execution):
-            files = (
-                await StoredRuns(self._backend).files(run, at=self._revision) if run.mlflow_id == source.name else {}
-            )
-            logged = _visible(files, source.inner)
-            if any(file.uri and getattr(path_of(file), "group", None) != source.group for file in logged):
-                unrecorded = await self._unrecorded(run, source.inner, files)
-                return TreeSelection(artifact.id, artifact.name or artifact.label, source.inner, logged, unrecorded)
-        return artifact
+        files = await StoredRuns(self._backend).files(run, at=self._revision)
+        logged, unrecorded = _visible(files, source.inner), await self._unrecorded(run, source.inner, files)
+        return TreeSelection(artifact.id, artifact.name or artifact.label, source.inner, logged, unrecorded)
 
     async def _unrecorded(self, run: Execution, path: str, files: Mapping[str, Artifact]) -> dict[str, Source]:
         """List the files at a path of the run's directory that no artifact has, as after an import."""

@@ -28,6 +28,11 @@ MODEL = {"MLmodel": b"flavors", "data/weights": b"weights"}
 SOURCES = ("uploaded", "logged", "logged in a parent", "logged one by one", "mixed", "uploaded to a training")
 
 
+def kinds(quick, *others):
+    """Parametrize a test by the kind of its source. `make test` runs the first."""
+    return pytest.mark.parametrize("kind", [quick, *(pytest.param(each, marks=pytest.mark.heavy) for each in others)])
+
+
 @pytest.fixture
 async def site(tmp_path, monkeypatch):
     monkeypatch.setenv("SYNOD_HOME", str(tmp_path))
@@ -102,7 +107,7 @@ async def test_files_without_a_record_belong_to_the_tree_unless_they_were_delete
     assert await site.tree(run, "d") == {"imported": b"old"}
 
 
-@pytest.mark.parametrize("kind", ["uploaded", "logged"])
+@kinds("uploaded", "logged")
 async def test_concurrent_uploads_leave_the_digest_of_the_stored_bytes(site, tmp_path, monkeypatch, kind):
     run = await run_with_model(site, kind)
     version, uri = await site.register(run, "model"), await site.uri(run, "model/MLmodel")
@@ -192,7 +197,7 @@ async def test_a_failure_of_the_storage_restores_the_digest_and_frees_the_lock(s
     await site.put(run, "model/MLmodel", b"again")
 
 
-@pytest.mark.parametrize("kind", SOURCES)
+@kinds(*SOURCES)
 async def test_a_version_owns_its_files_and_follows_uploads_into_its_source(site, tmp_path, kind):
     run, source = await run_with_model(site, kind), source_in(kind)
     stored = len(contents(site.root))
@@ -222,7 +227,7 @@ async def test_a_version_owns_its_files_and_follows_uploads_into_its_source(site
     assert contents(site.root) == []
 
 
-@pytest.mark.parametrize("kind", SOURCES)
+@kinds(*reversed(SOURCES))
 async def test_a_restored_version_has_its_files(site, tmp_path, kind):
     run = await run_with_model(site, kind)
     await site.register(run, source_in(kind))
@@ -282,7 +287,7 @@ async def test_a_data_set_is_not_overwritten(site, tmp_path, monkeypatch):
             await site.file(method, "/" + draft.uri.removeprefix(site.root.as_uri() + "/"), b"changed")
 
 
-@pytest.mark.parametrize("kind", ["uploaded", "logged", "mixed"])
+@kinds("mixed", "uploaded", "logged")
 async def test_a_store_can_protect_its_versions(site, kind):
     run = await run_with_model(site, kind)
     version = await site.register(run, "model")
@@ -354,7 +359,7 @@ async def test_two_stores_in_one_root_do_not_share_the_directory_of_a_native_id(
         assert [await each.version("net@1") for each in sites] == [{"w": b"0"}, {"w": b"1"}]
 
 
-@pytest.mark.parametrize("kind", ["uploaded", "logged", "mixed"])
+@kinds("mixed", "uploaded", "logged")
 @pytest.mark.parametrize("damage", ["one missing", "one truncated", "all missing"])
 async def test_no_download_of_a_damaged_version_succeeds(site, kind, damage):
     version = await site.register(await run_with_model(site, kind), "model")
@@ -398,12 +403,14 @@ async def test_a_version_in_a_private_directory_says_where_it_is(site, tmp_path,
             await site.download_uri(version)
 
 
-async def test_a_version_that_0_4_0_registered_from_logged_files_is_downloaded_whole(site):
-    run = await run_with_model(site, "mixed")
+@pytest.mark.parametrize("kind", ["logged", "mixed"])
+async def test_a_version_that_0_4_0_registered_from_logged_files_is_downloaded_and_backed_up(site, tmp_path, kind):
+    run = await run_with_model(site, kind)
     run_id = (await site.md.get(run)).mlflow_id
     await site.call("POST", "registered-models/create", name="net")
     await site.mlflow.registry.versions.create("net", f"runs:/{run_id}/model", run_id=run_id)
     assert await site.native("net@1") == await site.proxied(await site.download_uri("net@1")) == MODEL
+    await assert_intact(site, tmp_path)
 
 
 @pytest.mark.parametrize("reason", ["unrecorded", "busy run"])
@@ -415,7 +422,7 @@ async def test_files_without_a_known_digest_are_read_for_the_manifest(site, monk
     assert await site.version(await site.register(run, "model")) == MODEL | {"old": b"old"}
 
 
-@pytest.mark.parametrize("kind", ["uploaded", "logged in a parent", "mixed"])
+@kinds("uploaded", "logged in a parent", "mixed")
 async def test_a_large_manifest_is_stored_with_the_files_and_removed_with_them(site, tmp_path, monkeypatch, kind):
     monkeypatch.setattr(manifests, "INLINE_BYTES_MAX", 100)
     run = await run_with_model(site, kind)

@@ -1,0 +1,41 @@
+"""Versions that release 0.4.0 registered through MLflow's API from files that a training had logged.
+
+Such a version has no manifest, and its URI names a directory that need not exist: it has whatever its run has there.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from replica.metadata.assets.file_tree import overlap
+from replica.metadata.model import DETAILS_PROPERTY, FILE_TYPE, AnyObject, Artifact, Execution
+from replica.metadata.objects.file_registry import MANIFEST, lists_files, path_of
+from replica.metadata.storage.codec import decode_object
+from replica.metadata.storage.database import Database
+from replica.metadata.storage.keys import EdgeCode
+
+
+async def find_mounting_run(db: Database, version: Artifact, revision: int) -> Execution | None:
+    """Return the run among whose natively logged files a version's files are found, if there is one."""
+    source = path_of(version) if version.asset and DETAILS_PROPERTY in version.custom else None
+    if source is None or source.kind != "mlflow" or source.name.startswith("m-") or lists_files(version):
+        return None
+    for run in await _neighbours(db, version.id, EdgeCode.PRODUCERS, revision):
+        if isinstance(run, Execution) and run.mlflow_id == source.name:
+            for file in await _neighbours(db, run.id, EdgeCode.OUTPUTS, revision):
+                is_elsewhere = file.type == FILE_TYPE and (path := path_of(file)) and path.group != source.group
+                if is_elsewhere and overlap(file.name or "", source.inner):
+                    return run
+    return None
+
+
+async def with_optional_directory(db: Database, artifact: Artifact, revision: int) -> Artifact:
+    """Give such a version an empty manifest, so that a backup or a check does not miss its directory."""
+    if await find_mounting_run(db, artifact, revision) is None:
+        return artifact
+    return replace(artifact, custom={MANIFEST: {}} | artifact.custom)
+
+
+async def _neighbours(db: Database, identity: int, code: bytes, revision: int) -> list[AnyObject]:
+    ids = await db.read_ids(db.keys.edges_of(identity, code), revision)
+    return [decode_object(item) for item in await db.fetch_all(list(map(db.keys.object, ids)), revision) if item]
