@@ -1,4 +1,4 @@
-"""Upgrades that are undone, under load, with real replicas of release 0.3.0."""
+"""Upgrades that are undone, under load, with real replicas of releases 0.3.0 and 0.4.0."""
 
 import asyncio
 import time
@@ -10,10 +10,11 @@ from click.testing import CliRunner
 from deploy import Cluster, ClusterError, admin
 from deploy.upgrade_cli import upgrade
 from replica.cli import main
-from replica.client import connect
+from replica.client import PermissionDenied, Unsupported, connect
+from replica.client.auth import SignIns
 from replica.kv.features import SUPPORTED_LEVEL
 from replica.storage.data_directory import COMPATIBLE_FORMAT, FORMAT_VERSION
-from tests.support.releases import LAST_AT_LEVEL_2, released_sources, run_cli, using_release
+from tests.support.releases import LAST_AT_LEVEL_2, PREVIOUS, released_sources, run_cli, using_release
 
 from .test_kill import digests_at_one_position
 from .test_kill_keyed import Load
@@ -139,6 +140,71 @@ async def test_all_replicas_are_upgraded_under_a_hold_and_downgraded(tmp_path, s
             operator.downgrade(replica)
 
     await run_under_load(tmp_path / "cluster", sources, protocol, steps)
+
+
+@pytest.mark.peers
+def test_a_hold_at_level_3_keeps_authorizing_writes_and_refuses_what_0_4_0_lacks(tmp_path, monkeypatch):
+    sources = released_sources(tmp_path / "sources", PREVIOUS)
+    run_cli(sources, "cluster", "up", "--folder", tmp_path / "cluster", "--protocol", "raft", "--base-port", "0")
+    cluster = Cluster.open(tmp_path / "cluster")
+    password = "a long password"
+
+    def assert_level_3(endpoint):
+        with connect(endpoint, user="ada", password=password, token="", timeout_s=60) as store:
+            store.put("ada/key", endpoint)
+            with pytest.raises(PermissionDenied):
+                store.put("other", endpoint)
+            for refused in (
+                lambda: store.auth.set_own_password("another password"),
+                lambda: store.auth.create_own_token("laptop"),
+                lambda: store.auth.revoke_own_token("laptop"),
+                store.auth.own_tokens,
+                lambda: store.call(lambda inner: SignIns(inner).add("session", 60)),
+                lambda: store.call(lambda inner: SignIns(inner).remove("session")),
+            ):
+                with pytest.raises(Unsupported):
+                    refused()
+
+    def statuses():
+        return [admin.status(endpoint, access=cluster.access) for endpoint in cluster.endpoints]
+
+    try:
+        with connect(",".join(cluster.endpoints), timeout_s=60) as store:
+            store.auth.add_user("root")
+            store.auth.grant_role("root", "root")
+            store.auth.add_user("ada", password)
+            store.auth.add_role("own")
+            store.auth.grant_permission("own", "readwrite", prefix="ada/")
+            store.auth.grant_role("ada", "own")
+            monkeypatch.setenv("SYNOD_TOKEN", store.auth.create_token("operator", user="root"))
+            store.auth.enable()
+        cluster.restart(1, timeout_s=120)
+        for endpoint in cluster.endpoints[:2]:
+            assert_level_3(endpoint)
+        invoke(upgrade, "hold", "--level", 3, "--folder", cluster.folder)
+        for replica in (2, 3):
+            cluster.restart(replica, timeout_s=120)
+        wait_until(lambda: {(each.feature_level, each.held_feature_level) for each in statuses()} == {(3, 3)})
+        for endpoint in cluster.endpoints:
+            assert_level_3(endpoint)
+
+        cluster.kill(1)
+        with using_release(sources):
+            cluster.start(1, timeout_s=120)
+        assert ([each.supported_feature_level for each in statuses()], formats(cluster)) == ([3, 4, 4], {7})
+        assert_level_3(cluster.endpoints[0])
+        position = max(each.applied for each in statuses())
+        replies = [admin.digest(endpoint, position, access=cluster.access) for endpoint in cluster.endpoints]
+        assert len({(each.applied, each.digest) for each in replies}) == len({each.applied for each in replies})
+        assert not [line for each in (1, 2, 3) for line in cluster.log_tail(each, 10_000) if "not decode" in line]
+
+        invoke(upgrade, "release", "--folder", cluster.folder)
+        cluster.restart(1, timeout_s=120)
+        wait_until(lambda: {each.feature_level for each in statuses()} == {SUPPORTED_LEVEL})
+        with connect(cluster.endpoints[0], user="ada", password=password, token="", timeout_s=60) as store:
+            assert store.auth.create_own_token("laptop")
+    finally:
+        cluster.down(timeout_s=5.0)
 
 
 @pytest.mark.replica_failure("status 2")
