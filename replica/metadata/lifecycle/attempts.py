@@ -95,7 +95,7 @@ def bind_run(backend: Backend, header: Header, run: AnyObject, **changes: Any) -
         id=run.id,
         created_ms=run.create_time_ms,
         store=backend.files.identity.id,
-        origin=backend.files.identity.original,
+        origin=header.origin or backend.files.identity.original,
         begin=replace(header.begin or describe_run(run), external_id=run.external_id),
         **changes,
     )

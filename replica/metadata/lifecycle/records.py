@@ -33,6 +33,8 @@ class Begin(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The run also joins the experiments of its parent."""
     parent_external_id: str = ""
     """Finds a parent that is given by id, also if a restore has given that id to another object."""
+    creation_times: list[tuple[int, int]] = []
+    """The ids and creation times of the inputs, contexts and parent that were given as objects."""
 
 
 class Launch(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -90,11 +92,13 @@ class Header(msgspec.Struct, frozen=True, kw_only=True):
     """The id of the store; empty until the run has reached it."""
     attempt: Attempt | None = None
     origin: str = ""
-    """The id that the store had first, which its restored copies share."""
+    """The id that the run's first store had first, which its restored copies share."""
     resume: Attempt | None = None
     """Instead of `attempt`: a resume outside any launch, to be repeated in a restored store that lacks it."""
-    restored: bool = False
-    """The run has outlived a restore, so its earlier records may name objects and files that are lost."""
+    resume_turn: int = 0
+    """The fencing token of `resume` when it first happened, which the store's record of it lacks."""
+    restored_ms: int = 0
+    """When the run last moved to a restored store. Its earlier records may name objects and files that are lost."""
 
     @property
     def ref(self) -> int | str:

@@ -28,7 +28,7 @@ from replica.metadata.lifecycle.attempts import (
 )
 from replica.metadata.lifecycle.creation import create_run, prepare_run
 from replica.metadata.lifecycle.records import Attempt, Begin, Header
-from replica.metadata.model import RUN_TYPE, AnyObject, Execution
+from replica.metadata.model import RUN_TYPE, AnyObject, Execution, now_ms
 from replica.platforms import now
 
 PREVIOUS_ID_TAG: Final = "synod.previous_id"
@@ -47,12 +47,22 @@ async def needs_rebinding(backend: Backend, header: Header) -> bool:
     return is_replacement or (identity.original != "" and identity.original in {header.origin, header.store})
 
 
-async def existed_at(backend: Backend, identity: int, time_ms: int) -> bool:
-    """Return True if an object is old enough to be the one that had its id at a time before a restore."""
+def shares_ids(backend: Backend, header: Header) -> bool:
+    """Return True if the store is known to be a copy of the run's first one. In any other, its ids mean nothing."""
+    return backend.files.identity.original == header.origin
+
+
+async def existed_at(backend: Backend, identity: int, time_ms: int, *, exact: bool = False) -> bool:
+    """Return True if an object is old enough to be the one that had its id at a time before a restore.
+
+    With ``exact`` it must have been created at that time, which also tells apart the objects of two backups.
+    """
     revision = await backend.db.revision()
     (found,) = await backend.reader.read_stored([identity], revision)
     if found is None or found.create_time_ms > time_ms:
         return False
+    if exact:
+        return found.create_time_ms == time_ms
     tags = (await backend.tags.tags_at([identity], revision))[identity]
     return tags.get(PREVIOUS_ID_TAG, str(identity)) == str(identity)  # a run that was created again keeps its time
 
@@ -73,8 +83,10 @@ class Rebinder:
     def __init__(
         self, backend: Backend, header: Header, report: Callable[[str], object], parent_timeout_s: float = 0.0
     ) -> None:
-        self._backend, self._header, self._report = backend, header, report
+        self._backend, self._report = backend, report
+        self._header = replace(header, origin=header.origin or header.store)  # release 0.4.0 recorded no origin
         self._parent_timeout_s = parent_timeout_s
+        self._creation_times = dict(header.begin.creation_times if header.begin else ())
 
     async def rebind(self) -> Header:
         """Return the header for this store. The run has no lease yet, and the fencing token may be stale already.
@@ -92,7 +104,7 @@ class Rebinder:
             rebound = await self._restart(run)
         state = "without" if run is None or run.id != header.id else "with an earlier state of"
         self._report(f"the store was restored {state} run {header.id}, which continues as run {rebound.id}")
-        return replace(rebound, restored=True)
+        return replace(rebound, restored_ms=now_ms())
 
     @property
     def _external_id(self) -> str:
@@ -102,9 +114,12 @@ class Rebinder:
 
     async def _find(self) -> AnyObject | None:
         backend, header = self._backend, self._header
-        (found,) = await backend.reader.read_stored([header.id], await backend.db.revision())
-        if isinstance(found, Execution) and found.create_time_ms == header.created_ms:
-            return found
+        # After an older backup, a newer one may be restored, which has the run under its first id.
+        first_id = (header.begin and header.begin.tags.get(PREVIOUS_ID_TAG)) or ""
+        identities = [header.id, *([int(first_id)] if first_id.isdecimal() else [])]
+        for found in await backend.reader.read_stored(identities, await backend.db.revision()):
+            if isinstance(found, Execution) and found.create_time_ms == header.created_ms:
+                return found
         return (await find_run(backend, self._external_id))[0]
 
     async def _rejoin(self, run: AnyObject | None, attempt: Attempt) -> Header:
@@ -128,8 +143,8 @@ class Rebinder:
         if header.attempt is not None:
             ref = attempt.run if isinstance(attempt.run, str) else started.id
             return replace(started, attempt=replace(started.attempt, run=ref))
-        # The record of a resume that the backup has holds a revision just before its fencing token.
-        return replace(started, attempt=None, turn=header.turn if 0 < started.turn < header.turn else started.turn)
+        is_original = started.turn > 0 and started.attempt.first_step is None  # as `record_resume` writes it
+        return replace(started, attempt=None, turn=header.resume_turn if is_original else started.turn)
 
     async def _create(self, header: Header) -> AnyObject:
         assert header.begin is not None
@@ -154,13 +169,17 @@ class Rebinder:
             contexts=contexts or (["default"] if begin.type == RUN_TYPE and begin.contexts else []),
             parent=await self._find_parent(begin),
             parent_external_id="",
-            tags={**begin.tags, PREVIOUS_ID_TAG: str(header.id)},
+            tags={PREVIOUS_ID_TAG: str(header.id), **begin.tags},
             time_ms=header.created_ms,
         )
 
     async def _survived(self, what: str, identity: int) -> bool:
-        header = self._header
-        if not (survived := await existed_at(self._backend, identity, header.created_ms)):
+        backend, header = self._backend, self._header
+        if created_ms := self._creation_times.get(identity):
+            survived = await existed_at(backend, identity, created_ms, exact=True)
+        else:
+            survived = shares_ids(backend, header) and await existed_at(backend, identity, header.created_ms)
+        if not survived:
             self._report(f"run {header.id}: its {what} {identity} was lost in the restore")
         return survived
 

@@ -9,7 +9,7 @@ from typing import Any, Final
 from replica.metadata.backend import Backend
 from replica.metadata.errors import NotFound
 from replica.metadata.lifecycle.records import Header
-from replica.metadata.lifecycle.rollback import existed_at
+from replica.metadata.lifecycle.rollback import existed_at, shares_ids
 from replica.metadata.tracking.files import is_stored
 from replica.metadata.tracking.records import Input, LoggedFile
 
@@ -19,7 +19,7 @@ GAP_TAG: Final = "synod.restore_gap"
 
 def predates_restore(record: LoggedFile, header: Header) -> bool:
     """Return True if a record's files were uploaded for the store as it was before a restore."""
-    return header.restored and not record.copy and f"/{header.store}/" not in record.uri
+    return header.restored_ms > 0 and not record.copy and f"/{header.store}/" not in record.uri
 
 
 async def require_files(record: LoggedFile, options: Mapping[str, Any] | None) -> None:
@@ -29,9 +29,16 @@ async def require_files(record: LoggedFile, options: Mapping[str, Any] | None) -
         raise NotFound(f"they were lost in the restore{deleted}")
 
 
-async def require_input(backend: Backend, record: Input, identity: int) -> None:
-    """Raise `NotFound` if an input's id or name now belongs to an object that is newer than the record."""
-    if record.time_ms and not await existed_at(backend, identity, record.time_ms):
+async def require_input(backend: Backend, header: Header, record: Input, identity: int) -> None:
+    """Raise `NotFound` if a restore has given an input's id or name to another object, or may have."""
+    store = backend.files.identity
+    # A run that started in an outage does not know whether the store was restored before it got there.
+    if not (header.restored_ms or (record.exact and store.id != store.original)):
+        return
+    time_ms = record.time_ms or header.created_ms  # release 0.4.0 recorded no time
+    has_only_old_id = isinstance(record.ref, int) and not record.exact and time_ms < header.restored_ms
+    is_unknown = has_only_old_id and not shares_ids(backend, header)
+    if is_unknown or not await existed_at(backend, identity, time_ms, exact=record.exact):
         raise NotFound(f"the input {record.ref} was lost in the restore")
 
 

@@ -97,6 +97,11 @@ class RunManager:
             custom=validate_custom(custom),
             parent=None if parent is None else run_id_of(parent),
             tags=validate_tags(tags),
+            creation_times=[
+                (each.id, each.create_time_ms)
+                for each in (*(each for _, each in given), *contexts, parent)
+                if isinstance(each, Artifact | Execution | Context)
+            ],
         )
         spec = RunSpec(
             begin=begin,

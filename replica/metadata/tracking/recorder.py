@@ -173,7 +173,7 @@ class Recorder:
         """Record that the run used an artifact, given as itself, by id, or as `AsyncMetadata.resolve` takes it."""
         used = as_text("a name", ref) if isinstance(ref, str) else id_of(ref)
         time_ms = ref.create_time_ms if isinstance(ref, Artifact) else now_ms()
-        self.log.append(Input(used, as_text("a role", role), time_ms))
+        self.log.append(Input(used, as_text("a role", role), time_ms, exact=isinstance(ref, Artifact)))
 
     def set_tags(self, tags: Mapping[str, str | None]) -> None:
         """Set tags of the run; None removes one."""

@@ -43,6 +43,8 @@ class Input(msgspec.Struct, frozen=True, array_like=True, tag=3):
     role: str
     time_ms: int = 0
     """The artifact was created at this time or earlier. A restored store may have a newer one under ``ref``."""
+    exact: bool = False
+    """``time_ms`` is the artifact's creation time."""
 
 
 class LoggedFile(msgspec.Struct, frozen=True, array_like=True, tag=4):

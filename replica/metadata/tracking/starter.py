@@ -166,6 +166,8 @@ class RunStarter:
         backend, spec, fence = self._backend, self._spec, NO_FENCE
         if spec.resumed is None:
             run = await create_run(backend, spec.begin, await prepare_run(backend, self._heartbeat.grant))
+            # The spool needs the values as the store has converted them.
+            self._begin = replace(spec.begin, properties=run.properties, custom=run.custom, time_ms=run.create_time_ms)
         else:
             await recover_attempts(backend, replace(header, id=self._resumed), spec.config.storage_options)
             lease = await prepare_run(backend, self._heartbeat.grant)
@@ -177,7 +179,7 @@ class RunStarter:
                 self._first_step = await next_step(backend, run.id)
             self._begin = describe_run(run, contexts)
             resume = Attempt(run=run.id, launch=Launch(name=header.key), time_ms=now_ms(), step=spec.step)
-            header = replace(header, resume=replace(resume, reopen=spec.reopen))
+            header = replace(header, resume=replace(resume, reopen=spec.reopen), resume_turn=fence)
             await staging.roll_back(backend.db, run.id)
         self._execution = run
         return bind_run(backend, replace(header, begin=self._begin), run, turn=fence)

@@ -268,7 +268,7 @@ class Uploader:
     async def _reload(self, log: Log) -> None:
         first_segment = min(log.segments(), default=0)  # listed first: another uploader may commit and trim
         position = _position(await self.backend.db.get_key(self.backend.keys.cursor(self.header.id, log.writer)))
-        if self.header.restored and position.cursor.segment < first_segment:
+        if self.header.restored_ms and position.cursor.segment < first_segment:
             await report_gap(self.backend, self.header, self._report)
         self._positions[log.writer], self._answered_at = position, now()
 
@@ -415,8 +415,7 @@ class Uploader:
                     await backend.tags.write_tags(txn, run, values)
                 case Input(ref, role):
                     used = ref if isinstance(ref, int) else (await backend.resolver.resolve(ref, at=txn.revision)).id
-                    if self.header.restored:
-                        await require_input(backend, record, used)
+                    await require_input(backend, self.header, record, used)
                     await backend.types.expect_kind(used, "artifact")
                     await backend.writer.link(txn, "input", used, run, role)
             txn.touched[run] = None

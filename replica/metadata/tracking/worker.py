@@ -209,7 +209,7 @@ class Participant:
     def handle(self) -> RunHandle:
         """What a worker needs to log to the run."""
         worker = _WORKERS.get((self.pid, self._handle.header.key))
-        if worker is not None and (not self._handle.header.id or worker.recorder.header.restored):
+        if worker is not None and (not self._handle.header.id or worker.recorder.header.restored_ms):
             self._handle = self._handle._replace(header=worker.recorder.header)
         return self._handle
 

@@ -3,6 +3,7 @@
 import pickle
 import shutil
 
+import numpy as np
 import pytest
 
 import synod
@@ -12,7 +13,9 @@ from replica.metadata.check import check
 from replica.metadata.lifecycle.rollback import PREVIOUS_ID_TAG
 from replica.metadata.tracking import spool
 from replica.metadata.tracking.losses import GAP_TAG
+from replica.metadata.tracking.records import Input
 from replica.metadata.tracking.recovery import spooled_runs, upload_run
+from tests.support.releases import PREVIOUS, released_sources, run_cli
 from tests.support.restores import restorable_store
 from tests.support.trainings import wait_until
 
@@ -199,3 +202,98 @@ def test_a_spool_is_still_refused_by_an_unrelated_store(store):
         (synced,) = sync(md)
         assert synced.status == "failed"
         assert "belongs to another store" in synced.problems[0]
+
+
+def test_trainings_find_their_runs_when_a_newer_backup_follows_an_older_one(store):
+    old = store.metadata()
+    with pytest.raises(RuntimeError), old.execution("synod.run", name="resumed") as failed:
+        raise RuntimeError("preempted")
+    older = store.back_up()
+    with old.resume(failed.id, step=0) as resumed, old.execution("synod.run", name="late") as late:
+        newer, ids = store.back_up(), (resumed.id, late.id)
+        for backup in (older, older, newer):
+            store.restore(backup)
+            store.metadata().put_context("synod.experiment", "takes an id")
+            for run in (resumed, late):
+                run.log_metrics({"loss": 1.0})
+                run.flush()
+
+    md = store.metadata()
+    assert (resumed.id, late.id) == ids
+    assert sorted(run.name for run in md.find_all("synod.run")) == ["earlier", "late", "resumed"]
+    assert [(md.get(each).state, len(losses(md, each))) for each in ids] == [("COMPLETE", 3)] * 2
+
+
+def test_an_older_object_of_another_backup_does_not_pass_for_an_input(store):
+    def put(md, name):
+        return md.put_artifact("Data", name=name), md.put_context("synod.experiment", name)
+
+    store.metadata().define_type("Data")
+    older = store.back_up()
+    others = put(store.metadata(), "other")
+    newer = store.back_up()
+    store.restore(older)
+    md = store.metadata()
+    data, experiment = put(md, "own")
+    assert [data.id, experiment.id] == [each.id for each in others]
+    with md.execution("synod.run", inputs=[data], context=experiment) as run:
+        run.log_input(data, role="again")
+        store.restore(newer)
+    assert [store.metadata().edges(each.id) for each in others] == [[], []]
+
+
+def test_no_id_counts_in_a_store_that_is_no_copy_of_the_runs_own(store):
+    def put(prefix):
+        md = synod.Metadata(store.connect(), prefix=prefix)
+        md.define_type("Data")
+        return md, md.put_artifact("Data", name=prefix).id
+
+    (other, identity), (own, same) = put("other/"), put("own/")
+    assert identity == same
+    with own.execution("synod.run", inputs=[identity], exit_timeout_s=0.1) as run:
+        run.log_input(identity, role="again")
+        (spooled,) = spooled_runs()
+        spooled.status = "waiting"
+        other.store.call(lambda inner: upload_run(AsyncMetadata(inner, prefix="other/").backend, spooled))
+    assert other.edges(identity) == []
+    assert sum(f"input {identity} was lost" in problem for problem in spooled.problems) == 2
+
+
+def test_an_input_that_0_4_0_has_spooled_is_not_taken_for_a_newer_object(store):
+    store.metadata().define_type("Data")
+    backup = store.back_up()
+    with store.metadata().execution("synod.run", exit_timeout_s=0.1) as run:
+        lost = store.metadata().put_artifact("Data", name="lost")
+        run._started._role.recorder.log.append(Input(lost.id, ""))
+        store.stop()
+    store.restore(backup)
+    store.metadata().put_artifact("Data", name="takes the run's id")
+    md = store.metadata()
+    assert md.put_artifact("Data", name="other").id == lost.id
+    (synced,) = sync(md)
+    assert (synced.status, md.edges(lost.id)) == ("uploaded", [])
+
+
+def test_a_spool_describes_its_run_as_the_store_has_it(store):
+    md = store.metadata()
+    md.define_type("Train", kind="execution", properties={"lr": "float"})
+    with md.execution("Train", properties={"lr": np.float32(0.5)}) as run:
+        (spooled,) = spooled_runs()
+        begin = spooled.header.begin
+        assert (begin.properties, begin.time_ms) == ({"lr": 0.5}, md.get(run.id).create_time_ms)  # spools sort by it
+
+
+@pytest.mark.peers
+def test_0_4_0_uploads_a_spool_without_registering_its_files_again(store, tmp_path):
+    sources = released_sources(tmp_path / "sources", PREVIOUS)
+    with synod.start_run("new") as run:
+        for number in range(3):
+            run.log_artifact(weights(tmp_path, str(number)), "last.pt", keep=1, background=True)
+            run.flush()
+        kept = shutil.copytree(tmp_path / "home" / "spool", tmp_path / "kept")
+        for writer in kept.rglob("writer.json"):  # as if this process had been killed
+            writer.unlink()
+        before = store.metadata().edges(run.id)
+        assert "uploaded" in run_cli(sources, "md", "sync", kept, "--assume-dead", "--endpoints", store.url)
+        assert store.metadata().edges(run.id) == before
+        assert [path.read_text() for path in (tmp_path / "artifacts").rglob("last.pt")] == ["2"]
