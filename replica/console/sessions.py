@@ -20,6 +20,7 @@ from replica.client import AsyncStore
 from replica.client.auth import SignIns
 from replica.client.errors import AuthChangeFailed, Unauthenticated, Unsupported
 from replica.console.cookie_keys import CookieKeys
+from replica.kv.operations import AuthFailure
 from replica.passwords import parse_password_token
 
 LOCAL_SESSIONS_MAX: Final = 1000
@@ -81,7 +82,7 @@ class Sessions:
                 _LOG.warning("the cluster cannot record a sign-in, so it holds only at this console: %s", error.reason)
             else:
                 if parse_password_token(token):
-                    token = await store.auth.login(ttl_s=SHARED_LIFETIME_S)
+                    token = await _exchange_password(token, store)
                 return Session(session.id, self._keys.encrypt(msgspec.msgpack.encode((session.id, token))), token)
         self._local[session.id] = session
         if len(self._local) > LOCAL_SESSIONS_MAX:
@@ -99,3 +100,13 @@ class Sessions:
         """Return the CSRF tokens that are valid for a session. The first is for new forms."""
         keys = [self._own_csrf_key] if self._keys is None else self._keys.csrf_keys
         return [hmac.digest(key, session.id.encode("utf-8", "surrogateescape"), "sha256").hex() for key in keys]
+
+
+async def _exchange_password(credential: str, store: AsyncStore) -> str:
+    """Return a login token for a `password_token`; or the latter, if it holds a token in place of the password."""
+    try:
+        return await store.auth.login(ttl_s=SHARED_LIFETIME_S)
+    except AuthChangeFailed as error:
+        if error.code != AuthFailure.PASSWORD_REQUIRED:
+            raise
+        return credential

@@ -110,6 +110,15 @@ async def test_a_new_password_ends_the_session(site):
     assert (await post_form(site.second, "/sign-out", {})).is_redirect
 
 
+async def test_a_users_token_in_place_of_the_password_signs_in_until_it_is_revoked(site):
+    async with connect_async(site.admin.url, user="ann", password="secret", timeout_s=60) as ann:
+        token = await ann.auth.create_own_token("laptop")
+        assert (await post_form(site.first, "/sign-in", {"user": "ann", "password": token})).is_redirect
+        assert (await site.second.get("/t/vision/runs")).status_code == 200
+        await ann.auth.revoke_own_token("laptop")
+    assert (await site.second.get("/t/vision/runs")).status_code == 401
+
+
 async def test_a_sign_out_that_the_cluster_misses_says_so(site):
     await post_form(site.first, "/sign-in", READER)
     async with console_client(
