@@ -82,12 +82,12 @@ def is_replica_ready(address: str, settings: ReplicaSettings) -> bool:
 def is_console_ready(address: str) -> bool:
     """Return True if the console can serve, whether it speaks HTTP or HTTPS."""
     try:
-        return _is_ok(HTTPConnection(address, timeout=TIMEOUT_S), "/health")
+        return _is_ok(HTTPConnection(address, timeout=TIMEOUT_S), "/ready")
     except (ConnectionError, HTTPException):
         # The check sends no secret, and the certificate need not name the loopback address.
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-        return _is_ok(HTTPSConnection(address, timeout=TIMEOUT_S, context=context), "/health")
+        return _is_ok(HTTPSConnection(address, timeout=TIMEOUT_S, context=context), "/ready")
 
 
 def _is_ok(connection: HTTPConnection, path: str) -> bool:

@@ -109,7 +109,7 @@ def main(arguments: list[str]) -> int:
     command = ["git", "ls-files", "--cached", "--others", "--exclude-standard", *paths]
     fixed, counts = fixed_names(), Counter[str]()
     for path in subprocess.run(command, cwd=ROOT, check=True, capture_output=True, text=True).stdout.splitlines():
-        if any(fnmatch(path, pattern) for pattern in SKIPPED):
+        if any(fnmatch(path, pattern) for pattern in SKIPPED) or (ROOT / path).is_symlink():
             continue
         try:
             text = (ROOT / path).read_text(encoding="utf-8")

@@ -9,8 +9,12 @@ import json
 import os
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
+import pytest
+
+from tests.support.containers import PROJECT, engine, namespaces_skip_reason
 from tests.support.kubernetes import ControlPlane, wait_for
 
 ISOLATE = ("unshare", "--net", "--mount", "--uts", "--ipc", "--pid", "--fork", "--kill-child", "--mount-proc")
@@ -38,6 +42,28 @@ def node_skip_reason() -> str:
     if missing := [name for name in PROGRAMS if not shutil.which(name)]:
         return f"not on the PATH: {', '.join(missing)} (conda-forge: kubernetes, coredns)"
     return "" if _cni_directory() else "no CNI plug-ins (Debian: containernetworking-plugins)"
+
+
+def run_isolated(module: str, directory: Path, image: str) -> None:
+    """Run a module under `ISOLATE`, or skip the test. Its arguments are the directory, the image and a sandbox image.
+
+    Both images are in ``images.tar`` there.
+    """
+    if reason := namespaces_skip_reason() or node_skip_reason():
+        pytest.skip(reason)
+    sandbox = f"synod-test-sandbox:{abs(hash(directory))}"
+    recipe = f'FROM {image}\nENTRYPOINT ["sleep", "infinity"]\n'
+    subprocess.run(["docker", "build", "--quiet", "--tag", sandbox, "-"], input=recipe, text=True, check=True)
+    try:
+        engine("save", "--output", str(directory / "images.tar"), image, sandbox)
+    finally:
+        engine("image", "rm", sandbox)
+    try:
+        subprocess.run(
+            [*ISOLATE, sys.executable, "-m", module, str(directory), image, sandbox], cwd=PROJECT, check=True
+        )
+    finally:
+        (directory / "images.tar").unlink()
 
 
 def _cni_directory() -> Path | None:

@@ -23,7 +23,7 @@ def s3_client(url):
 
 
 @contextmanager
-def s3_server(directory):
+def s3_server(directory, host="127.0.0.1"):
     """Run a server with the empty bucket `BUCKET`, and yield its URL. It accepts the keys in the environment."""
     if shutil.which("weed") is None or find_spec("s3fs") is None:
         pytest.skip("needs SeaweedFS and s3fs: run `make peers`")
@@ -31,11 +31,11 @@ def s3_server(directory):
 
     flags = [f"{service}.port{api}" for service in ("master", "volume", "filer", "s3") for api in ("", ".grpc")]
     ports = dict(zip(flags, free_ports(len(flags)), strict=True))
-    command = ["weed", "-logtostderr", "server", "-s3", "-dir=.", "-ip=127.0.0.1", "-master.telemetry=false"]
+    command = ["weed", "-logtostderr", "server", "-s3", "-dir=.", f"-ip={host}", "-master.telemetry=false"]
     command += ["-master.peers=none", "-master.volumeSizeLimitMB=256", "-volume.max=32", "-volume.minFreeSpace=0"]
     command += ["-s3.port.iceberg=0", "-s3.localSocket=s3.sock", "-filer.localSocket=filer.sock"]
     command += [f"-{flag}={port}" for flag, port in ports.items()]
-    url, log = f"http://127.0.0.1:{ports['s3.port']}", directory / "s3.log"
+    url, log = f"http://{host}:{ports['s3.port']}", directory / "s3.log"
     client = s3_client(url)
 
     def accepts_writes():

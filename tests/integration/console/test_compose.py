@@ -201,9 +201,11 @@ def test_up_waits_for_healthy_containers_with_tls(checkout, tmp_path, mutual):
         assert not (tmp_path / "authority.key").exists()
         authority = {"tls_authority": str(tmp_path / "authority.pem")}
         identity = {"tls_certificate": str(tmp_path / "client.pem"), "tls_key": str(tmp_path / "client.key")}
-        with connect(project.endpoints, timeout_s=TIMEOUT_S, **authority, **(identity if mutual else {})) as store:
+        with connect(
+            ",".join(project.endpoints), timeout_s=TIMEOUT_S, **authority, **(identity if mutual else {})
+        ) as store:
             store.put("from", "the host")
-        with pytest.raises(SynodError), connect(project.endpoints, **(authority if mutual else {})) as store:
+        with pytest.raises(SynodError), connect(",".join(project.endpoints), **(authority if mutual else {})) as store:
             store.get("from")
         assert "the host" in project("exec", "-T", "replica-2", "synod", "get", "from", "--timeout", "60")
         trusting = ssl.create_default_context(cafile=tmp_path / "authority.pem")

@@ -15,7 +15,7 @@ import pytest
 
 from deploy import Cluster
 from tests.support import kubelet, kubernetes
-from tests.support.containers import PROJECT, engine, namespaces_skip_reason
+from tests.support.containers import PROJECT
 from tests.support.docs import shell_blocks
 from tests.support.kubernetes import control_plane, needs_kubernetes, wait_for
 
@@ -103,20 +103,7 @@ async def test_the_pods_are_admitted_under_the_restricted_level(tmp_path):
 @pytest.mark.docker
 @pytest.mark.timeout(2400)
 def test_on_a_kubelet_data_survives_a_deleted_pod_and_a_lost_volume(image, tmp_path):
-    if reason := namespaces_skip_reason() or kubelet.node_skip_reason():
-        pytest.skip(reason)
-    sandbox = f"synod-test-sandbox:{abs(hash(tmp_path))}"
-    recipe = f'FROM {image}\nENTRYPOINT ["sleep", "infinity"]\n'
-    subprocess.run(["docker", "build", "--quiet", "--tag", sandbox, "-"], input=recipe, text=True, check=True)
-    try:
-        engine("save", "--output", str(tmp_path / "images.tar"), image, sandbox)
-    finally:
-        engine("image", "rm", sandbox)
-    scenario = [sys.executable, "-m", "tests.integration.deploy.test_kubernetes_manifests"]
-    try:
-        subprocess.run([*kubelet.ISOLATE, *scenario, str(tmp_path), image, sandbox], cwd=PROJECT, check=True)
-    finally:
-        (tmp_path / "images.tar").unlink()
+    kubelet.run_isolated("tests.integration.deploy.test_kubernetes_manifests", tmp_path, image)
 
 
 async def run_on_a_node(directory, image, sandbox):

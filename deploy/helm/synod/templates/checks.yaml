@@ -1,0 +1,26 @@
+{{- /* Combinations of values that the schema cannot explain. */ -}}
+{{- $tls := .Values.tls -}}
+{{- if and (not $tls.enabled) (or .Values.auth.enabled $tls.mutual) -}}
+{{- fail "auth.enabled and tls.mutual need tls.enabled, because clients send no secret without TLS" -}}
+{{- end -}}
+{{- if ne (empty $tls.existingSecrets.replicas) (empty $tls.existingSecrets.console) -}}
+{{- fail "tls.existingSecrets needs both replicas and console" -}}
+{{- end -}}
+{{- if and $tls.issuerRef (or $tls.existingSecrets.replicas (not $tls.issuerRef.name)) -}}
+{{- fail "tls.issuerRef needs a name, and excludes tls.existingSecrets" -}}
+{{- end -}}
+{{- if and .Values.ingress.host (not .Values.auth.enabled) -}}
+{{- fail "ingress.host needs auth.enabled: every visitor could change everything" -}}
+{{- end -}}
+{{- if and .Values.backup.url .Values.artifacts.url -}}
+{{- $backups := print (trimSuffix "/" .Values.backup.url) "/" -}}
+{{- $artifacts := print (trimSuffix "/" .Values.artifacts.url) "/" -}}
+{{- if or (hasPrefix $backups $artifacts) (hasPrefix $artifacts $backups) -}}
+{{- fail "backup.url and artifacts.url must not contain each other: the consoles serve the artifacts" -}}
+{{- end -}}
+{{- end -}}
+{{- range $path, $_ := .Values.replica.settings -}}
+{{- if regexMatch "^(cluster|replica|data|members|bootstrap|join|(listen|advertise|security|artifact_root)\\..*)$" $path -}}
+{{- fail (printf "replica.settings cannot set %s, which the chart manages" $path) -}}
+{{- end -}}
+{{- end -}}
