@@ -155,7 +155,8 @@ async def _objects(metadata: AsyncMetadata, ids: Sequence[int], revision: int) -
                 exported.add(asset.id)
                 yield AssetRecord(kind=asset.kind, name=asset.name)
             record = _object(found, "" if asset is None else asset.name, tags[found.id], params.get(found.id, {}))
-            yield msgspec.structs.replace(record, uid=provenance[found.id].uid, attempts=provenance[found.id].attempts)
+            own = provenance[found.id]
+            yield msgspec.structs.replace(record, uid=own.uid, attempts=own.attempts, is_updated=own.is_updated)
 
 
 async def _edges(metadata: AsyncMetadata, ids: Sequence[int], revision: int) -> AsyncIterator[Record]:

@@ -131,7 +131,8 @@ class Matcher:
             ):
                 return True
         times = {record.create_time_ms, record.update_time_ms, here.create_time_ms, here.update_time_ms}
-        if len(times) > 1 or here.revision != here.created or is_external_run_id(record.external_id or ""):
+        is_updated = len(times) > 1 or record.is_updated or provenance.is_updated
+        if is_updated or is_external_run_id(record.external_id or ""):
             return False
         # Neither was ever updated, and an import changes a name only by adding a suffix.
         stems = {(name or "").partition("~")[0] for name in (record.name, here.name)}

@@ -156,7 +156,11 @@ class ObjectLoader:
                 self._planner.plan.note_names(record, created)
                 lacks_tags = len(record.tags) > TAGS_WITH_OBJECT
                 provenance = Provenance(
-                    uid_of(self._source, record), inherited(record.attempts), is_imported=True, lacks_tags=lacks_tags
+                    uid_of(self._source, record),
+                    inherited(record.attempts),
+                    is_updated=record.is_updated,
+                    is_imported=True,
+                    lacks_tags=lacks_tags,
                 )
                 decision.provenance = provenance
                 copies[key].append(b"%d" % created.id)

@@ -42,8 +42,8 @@ def _batch_rows(kind: type) -> int:
 def _schema(kind: type) -> pa.Schema:
     if kind is PointsRecord:
         return _POINTS
-    fields = msgspec.structs.fields(kind)
-    return pa.schema([(each.name, pa.int64() if each.type is int else pa.string()) for each in fields])
+    fields, types = msgspec.structs.fields(kind), {int: pa.int64(), bool: pa.bool_()}
+    return pa.schema([(each.name, types.get(each.type, pa.string())) for each in fields])
 
 
 def _rows(record: Record) -> list[dict[str, Any]]:

@@ -34,6 +34,8 @@ class Provenance(msgspec.Struct, frozen=True, omit_defaults=True):
     uid: str
     attempts: list[RunAttempt] = []
     """The attempts of a run. The stored record has only those in other stores."""
+    is_updated: bool = False
+    """It has been changed since its creation. The stored record says so only for changes in other stores."""
     is_imported: bool = False
     """The uid is that of an object in another store."""
     lacks_tags: bool = False
@@ -77,6 +79,8 @@ async def read_provenance(
         obj.id: Provenance(derive_uid(origin, obj)) if item is None else decode_provenance(item.value)
         for obj, item in zip(objects, items, strict=True)
     }
+    for obj in (obj for obj in objects if obj.revision != obj.created):
+        found[obj.id] = msgspec.structs.replace(found[obj.id], is_updated=True)
     for run, fence, stored in zip(runs, fences, attempts, strict=True):
         if own := _own_attempts(run, fence, stored):
             found[run.id] = msgspec.structs.replace(found[run.id], attempts=[*found[run.id].attempts, *own])

@@ -91,6 +91,8 @@ class ObjectRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     uid: str = ""
     """The same in every copy of the object; see `provenance`. Exports of earlier releases have none."""
     attempts: list[RunAttempt] = []
+    is_updated: bool = False
+    """It has been changed since its creation. Renaming a run, for one, does not show in its update time."""
 
 
 class EdgeRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag_field="record", tag="edge"):

@@ -11,7 +11,7 @@ import synod
 from replica.cli import main
 from replica.cli.exit_status import NOT_FOUND
 from replica.metadata import InvalidValue, Metadata, NotFound
-from replica.metadata.lifecycle.editing import move_run
+from replica.metadata.lifecycle.editing import move_run, rename_run
 from replica.metadata.lifecycle.run_directories import private_directory
 from replica.metadata.mlflow.entities import Pair
 from replica.metadata.mlflow.store import MlflowStore
@@ -39,7 +39,7 @@ def records_of(md, *, as_released=False):
 
     def strip(record):
         is_object = as_released and isinstance(record, ObjectRecord)
-        return replace(record, uid="", attempts=[]) if is_object else record
+        return replace(record, uid="", attempts=[], is_updated=False) if is_object else record
 
     return list(map(strip, call(md, read)))
 
@@ -101,6 +101,13 @@ def test_objects_with_one_id_and_creation_time_are_both_kept_if_they_differ(copi
     assert [run.name for run in team.find("Train")] == ["a", "b"]
     assert [version.digest for version in team.versions("net")] == ["sha256:a", "sha256:b"]
     assert sum("both are kept" in line for line in report.conflicts) == 2
+
+
+def test_a_run_that_was_renamed_in_the_source_is_recognized(lab, team):
+    run = lab.put_execution("Train", name="a")
+    add(team, records_of(lab))
+    call(lab, lambda inner: rename_run(inner.backend, run.id, "b"))
+    assert not +add(team, records_of(lab)).added
 
 
 def test_two_jobs_with_one_key_keep_their_points_and_their_mlflow_files(lab, team, root, tmp_path):
