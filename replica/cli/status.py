@@ -72,9 +72,11 @@ def describe_protocol(replica: ReplicaStatus) -> str:
 
 def features(replica: ReplicaStatus) -> str:
     """Describe the feature level in use, and what keeps it from rising."""
+    from replica.storage.data_directory import EMBEDDED_CLUSTER, base_name
+
     level, supported = replica.feature_level or 1, replica.supported_feature_level
     notes = [f"held at {replica.held_feature_level}"] if replica.held_feature_level else []
-    if supported > level:
+    if supported > level and base_name(replica.cluster) != EMBEDDED_CLUSTER:  # such a store keeps its level
         notes.append(f"{supported} " + ("after `synod upgrade release`" if notes else "once all replicas are upgraded"))
     if replica.advertised_feature_level > level:
         notes.append(f"replica {replica.replica} cannot be downgraded")

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from replica.cli.status import features
 from replica.client import connect, connect_async
 from replica.kv.features import SUPPORTED_LEVEL
 from tests.support.nodes import eventually, nodes, state_of
@@ -25,6 +26,7 @@ def levels(cluster):
 def test_an_embedded_store_has_its_level_at_once(tmp_path, url, level):
     with connect(url.format(tmp_path)) as store:
         assert [status.feature_level for status in store.status()] == [level]
+        assert features(store.status()[0]) == f"feature level {level}"  # and no upgrade that is yet to be finished
 
 
 @pytest.mark.parametrize("protocol", ["multipaxos", "epaxos", "abd"])
