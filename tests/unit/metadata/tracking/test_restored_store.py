@@ -5,16 +5,21 @@ import shutil
 
 import numpy as np
 import pytest
+from anyio.from_thread import start_blocking_portal
+from click.testing import CliRunner
 
 import synod
+from replica.cli import main
 from replica.client.errors import WrongCluster
 from replica.metadata import AsyncMetadata
 from replica.metadata.check import check
 from replica.metadata.lifecycle.rollback import PREVIOUS_ID_TAG
+from replica.metadata.storage import artifact_root
 from replica.metadata.tracking import spool
 from replica.metadata.tracking.losses import GAP_TAG
 from replica.metadata.tracking.records import Input
 from replica.metadata.tracking.recovery import spooled_runs, upload_run
+from tests.integration.console.support import served
 from tests.support.releases import PREVIOUS, released_sources, run_cli
 from tests.support.restores import restorable_store
 from tests.support.trainings import wait_until
@@ -297,3 +302,25 @@ def test_0_4_0_uploads_a_spool_without_registering_its_files_again(store, tmp_pa
         assert "uploaded" in run_cli(sources, "md", "sync", kept, "--assume-dead", "--endpoints", store.url)
         assert store.metadata().edges(run.id) == before
         assert [path.read_text() for path in (tmp_path / "artifacts").rglob("last.pt")] == ["2"]
+
+
+@pytest.mark.heavy
+def test_files_that_go_through_a_console_outlive_a_restore(store, tmp_path, monkeypatch, caplog):
+    monkeypatch.delenv("SYNOD_ARTIFACTS")
+    monkeypatch.setattr(artifact_root, "_has_directory", lambda _route: False)
+    root = tmp_path / "root"
+    with (
+        start_blocking_portal() as portal,
+        portal.wrap_async_context_manager(served(store.url, artifacts=str(root))) as url,
+    ):
+        assert CliRunner().invoke(main, ["md", "root", str(root), "--console", url]).exit_code == 0
+        backup = store.back_up()
+        with synod.start_run("lost") as run:
+            run.log_model(weights(tmp_path, "gone"), "net")
+            shutil.rmtree(root / "stores")
+            run.log_model(weights(tmp_path, "before"), "net", background=True)
+            run.flush()
+            store.restore(backup)
+            run.log_model(weights(tmp_path, "after"), "net")
+        assert [synod.download(f"net@{version}").read_text() for version in (1, 2)] == ["before", "after"]
+    assert caplog.text.count("they were lost in the restore") == 1
