@@ -202,7 +202,7 @@ def _with_visitor(handler: Handler) -> Handler:
                 await visitors.connect(visitor, request, "")
             return await handler(request)
         caller = await visitors.connect(visitor, request, team_of(request))
-        return await caller.serve(lambda: handler(request))
+        return await caller.serve(lambda: handler(request), may_write=request.method not in SAFE_METHODS)
 
     return handle
 

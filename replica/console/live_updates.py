@@ -20,6 +20,7 @@ from replica.client import AsyncWatch
 from replica.client.errors import SynodError
 from replica.console.pages.query_params import integer_param
 from replica.console.readiness import Readiness
+from replica.console.rights import Caller
 from replica.console.streaming import ClosingResponse
 from replica.kv.operations import prefix_end
 from replica.metadata import AsyncMetadata
@@ -113,17 +114,23 @@ async def changes(request: Request) -> Response:
     metadata: AsyncMetadata = request.state.visitor.metadata
     identity, after = integer_param(request, "object", 0), integer_param(request, "after", 0)
     await metadata.open()
+    events = stream(metadata, watches_of(metadata, identity, after))
     return ClosingResponse(
-        _until_draining(stream(metadata, watches_of(metadata, identity, after)), request.app.state.readiness),
+        _until_ended(events, request.app.state.readiness, request.state.visitor.caller),
         media_type="text/event-stream",
         headers={"x-accel-buffering": "no"},  # or nginx would hold events back until its buffer is full
     )
 
 
-async def _until_draining(events: AsyncGenerator[str, None], readiness: Readiness) -> AsyncIterator[str]:
-    """End a stream when the console is stopping. Its client reconnects to another."""
+async def _until_ended(events: AsyncGenerator[str, None], readiness: Readiness, caller: Caller) -> AsyncIterator[str]:
+    """End a stream when the console is stopping, or its session cannot be confirmed. Its client reconnects."""
     async with aclosing(events):
         async for event in events:
+            if event.startswith("event: change"):
+                try:
+                    await caller.confirm_sign_in("stale")
+                except SynodError:
+                    return
             yield event
             if readiness.draining:
                 return

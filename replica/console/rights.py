@@ -85,14 +85,15 @@ class Caller:
         """Close the connection."""
         await self.metadata.store.close()
 
-    async def serve(self, handle: Callable[[], Awaitable[T]]) -> T:
+    async def serve(self, handle: Callable[[], Awaitable[T]], *, may_write: bool = False) -> T:
         """Run a request's handler. `Unauthenticated` or `PermissionDenied` replaces its result, or its error.
 
         Raises `ClusterReplaced` if the request may be repeated with the new `metadata`.
         """
         metadata = self.metadata
         try:
-            return await self._serve(handle)
+            # The replicas authorize a write by its token, which is still valid after a shared session has ended.
+            return await self._serve(handle, confirm_first=may_write and bool(self._sign_in))
         except (WrongCluster, Closed) as error:
             if metadata is self.metadata:
                 if isinstance(error, Closed) or not is_replaceable(metadata.store):
@@ -114,11 +115,11 @@ class Caller:
         _LOG.warning("another cluster has replaced %s at %s: connecting again", previous.cluster, previous.url)
         await previous.close()
 
-    async def _serve(self, handle: Callable[[], Awaitable[T]]) -> T:
+    async def _serve(self, handle: Callable[[], Awaitable[T]], *, confirm_first: bool) -> T:
         confirmation = None if self._anonymous else asyncio.create_task(self._confirm())
         token = _REQUEST_RIGHTS.set(confirmation)
         try:
-            if self.rights is None:
+            if confirm_first or self.rights is None:
                 await request_rights()
             return await handle()
         finally:

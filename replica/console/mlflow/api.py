@@ -202,7 +202,7 @@ class MlflowApi:
                 return _json({"message": "it serves only the stores of teams"}, 421)
         if is_from_ui and self._visitors is not None:
             caller = await self._visitors.caller_of(request)
-            return await self._clients.serve_session(caller, lambda store: handler(store, request, params))
+            return await self._clients.serve_session(caller, request, lambda store: handler(store, request, params))
         tokens = tokens_of(headers.get("authorization", ""))
         return await self._clients.serve(tokens, request, lambda store: handler(store, request, params))
 

@@ -13,6 +13,7 @@ from replica.client.errors import Unauthenticated, Unavailable
 from replica.console.artifacts.root import ArtifactRoot
 from replica.console.artifacts.scope import confined_directory
 from replica.console.callers import CallerKey, CallerPool
+from replica.console.middleware import SAFE_METHODS
 from replica.console.rights import Caller
 from replica.console.teams import team_of
 from replica.kv.auth.records import ALL_KEYS, FULL_RIGHTS
@@ -62,18 +63,20 @@ class ApiClients:
         caller = request.state.caller = await self._callers.get(key, request)
         was_open = caller.rights == FULL_RIGHTS
         try:
-            return await self.serve_session(caller, handle)
+            return await self.serve_session(caller, request, handle)
         except Unauthenticated:
             await self._callers.discard(key, caller)  # another of the tokens may be valid now
             if len(tokens) > 1 and was_open:
                 raise Unavailable("the cluster has begun to require authentication") from None  # clients retry this
             raise
 
-    async def serve_session(self, caller: Caller, handle: Callable[[MlflowStore], Awaitable[object]]) -> object:
+    async def serve_session(
+        self, caller: Caller, request: Request, handle: Callable[[MlflowStore], Awaitable[object]]
+    ) -> object:
         """Run a request's handler on a connection, such as that of a browser session. Raises `SynodError`."""
         store = self._stores.get(caller)
         if store is None or store.metadata is not caller.metadata:
             store = self._stores[caller] = MlflowStore(caller.metadata, self._root.uri)
         is_confined = self._root.shared or caller.rights is None or caller.rights.writable != ALL_KEYS
         store.experiments.directory = confined_directory(store.metadata.keys.prefix.decode()) if is_confined else ""
-        return await caller.serve(partial(handle, store))
+        return await caller.serve(partial(handle, store), may_write=request.method not in SAFE_METHODS)

@@ -14,7 +14,7 @@ from replica.console.cookie_keys import CookieKeys
 from replica.console.sessions import SHARED_LIFETIME_S
 from replica.metadata import AsyncMetadata
 from replica.passwords import hash_token
-from tests.integration.access.support import add_team, console_client, post_form
+from tests.integration.access.support import add_team, console_client, post_form, stand_in_ui
 from tests.support.nodes import free_addresses, nodes
 from tests.support.releases import imitate_release
 
@@ -77,6 +77,40 @@ async def test_signing_out_ends_a_copy_of_the_cookie_on_every_console_and_no_oth
     assert copy_cookie(site.first) != copy
     assert await statuses(site, headers=copy) == {401}
     assert (await site.second.get("/t/vision/runs", headers=other)).status_code == 200
+
+
+@pytest.mark.parametrize("sender", ["form", "MLflow's UI"])
+async def test_a_copy_of_the_cookie_changes_nothing_after_signing_out(site, sender, tmp_path):
+    md = AsyncMetadata(site.admin, prefix="teams/vision/md/")
+    version = await md.draft("model", "net")
+    options = {"cookie_key_file": str(site.keys), "teams": True, "mlflow_ui": str(stand_in_ui(tmp_path / "ui"))}
+    await post_form(site.first, "/sign-in", PASSWORD)
+    copy = copy_cookie(site.first) | {"sec-fetch-site": "same-origin"}
+    async with console_client(site.admin.url, tmp_path, **options) as other:
+        key = form_key(await other.get(f"/t/vision/artifacts/{version.id}", headers=copy))
+
+        def change(name):
+            if sender == "form":
+                fields = {"form_key": key, "name": name, "value": "v"}
+                return other.post(f"/t/vision/change/{version.id}/tag", data=fields, headers=copy)
+            return other.post("/t/vision/ajax-api/2.0/mlflow/experiments/create", json={"name": name}, headers=copy)
+
+        assert not (await change("before")).is_error
+        await post_form(site.first, "/sign-out", {})
+        revision = await md.revision()
+        assert (await change("after")).status_code == 401
+    assert await md.revision() == revision
+
+
+async def test_signing_out_ends_an_event_stream_on_another_console(site, monkeypatch):
+    async def changes(*_arguments):
+        yield "event: change 1"
+        await post_form(site.first, "/sign-out", {})
+        yield "event: change 2"
+
+    monkeypatch.setattr("replica.console.live_updates.stream", changes)
+    await post_form(site.first, "/sign-in", PASSWORD)
+    assert (await site.second.get("/t/vision/live")).text == "event: change 1"
 
 
 async def test_forms_and_sessions_outlast_a_rotation_of_the_key_and_end_with_it(site, caplog):
