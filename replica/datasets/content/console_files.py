@@ -13,6 +13,7 @@ import os
 import time
 from contextlib import suppress
 from http import HTTPStatus
+from multiprocessing.reduction import ForkingPickler
 from typing import Any, Final
 from urllib.parse import unquote, urlsplit
 
@@ -22,6 +23,7 @@ from replica.datasets.content.console_client import ConsoleClient, ConsoleRoute
 from replica.datasets.content.drivers import is_managed
 from replica.datasets.content.errors import NoData
 from replica.datasets.content.http_connections import NETWORK_ERRORS
+from replica.passwords import environment_token
 
 LIST_TIMEOUT_S: Final = 1800.0
 """A listing may cover all files of a store."""
@@ -46,7 +48,12 @@ class ConsoleFiles:
         self._presign_from = 0.0
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return ConsoleFiles, (self.client.route,)
+        """Leave out the credential, since a pickle may end up in a checkpoint. `multiprocessing` passes it on."""
+        route = self.client.route
+        return _rebuild if route.token else ConsoleFiles, (msgspec.structs.replace(route, token=""),)
+
+    def __deepcopy__(self, _memo: object) -> ConsoleFiles:
+        return self
 
     def path_of(self, uri: str) -> str | None:
         """Return the path of a URI or a plain path, or None if it is not in the root."""
@@ -120,6 +127,13 @@ class ConsoleFiles:
             url = self.call("GET", "link", path)["url"]
             self._links[path] = time.monotonic() + LINK_REUSE_S, url
         return url
+
+
+ForkingPickler.register(ConsoleFiles, lambda files: (ConsoleFiles, (files.client.route,)))
+
+
+def _rebuild(route: ConsoleRoute) -> ConsoleFiles:
+    return ConsoleFiles(msgspec.structs.replace(route, token=environment_token()))
 
 
 class _RangeReader(io.RawIOBase):

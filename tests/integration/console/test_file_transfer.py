@@ -13,6 +13,8 @@ import shutil
 import threading
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import ExitStack, contextmanager, nullcontext
+from copy import deepcopy
+from multiprocessing.reduction import ForkingPickler
 from urllib.parse import urlsplit
 
 import httpx
@@ -24,6 +26,7 @@ import synod
 from replica.cli import main
 from replica.client.errors import InvalidArgument
 from replica.datasets.content import Unavailable, console_client, console_upload
+from replica.datasets.content.errors import AccessDenied
 from replica.datasets.content.http_connections import HttpConnections
 from replica.metadata.storage import artifact_root
 from replica.metadata.tracking.connections import CONNECTIONS
@@ -202,6 +205,27 @@ def test_published_data_goes_to_the_root_unless_it_stays_in_place(site):
     assert md.open(frame).to_arrow()["x"].to_pylist() == [1, 2, 3]
     assert pickle.loads(pickle.dumps(md.open(copied))).to_arrow()["x"].to_pylist() == [4]
     assert site.count("GET", "content") == 2
+
+
+def test_pickled_data_hold_the_credential_only_for_a_child_process(site, monkeypatch):
+    site.record(site.console()[0])
+    md = site.metadata()
+    data = md.open(md.draft("dataset", "frame", data={"x": [1]}))
+    saved, sent = pickle.dumps(data), ForkingPickler.dumps(data)
+    assert b"writer" not in saved
+
+    def read(copy):
+        for block in site.directory.glob("cache/blocks/*/*"):
+            block.unlink()
+        return copy.to_arrow()["x"].to_pylist()
+
+    monkeypatch.delenv("SYNOD_TOKEN")
+    with pytest.raises(AccessDenied, match="needs a token or a password"):
+        read(pickle.loads(saved))
+    assert read(pickle.loads(sent)) == read(deepcopy(data)) == [1]
+    monkeypatch.setenv("SYNOD_TOKEN", "reader")
+    assert read(pickle.loads(saved)) == [1]
+    assert site.count("GET", "content") == 4
 
 
 def test_every_explicit_location_wins(site, monkeypatch):
