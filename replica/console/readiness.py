@@ -19,7 +19,6 @@ from replica.client.transport.interface import PortOptions
 from replica.console.artifacts.root import ArtifactRoot
 from replica.console.rights import Caller
 from replica.console.settings import Settings
-from replica.datasets.content import ContentError
 
 CHECK_TIMEOUT_S: Final = 2.0
 
@@ -100,9 +99,9 @@ class Readiness:
 
     async def _check_root(self) -> str:
         try:
-            await asyncio.to_thread(self._root.stat, "readiness-check")  # no such file exists
-        except (ContentError, OSError) as error:
-            return str(error)
+            await asyncio.to_thread(self._root.check)
+        except Exception as error:  # noqa: BLE001 - a driver may raise anything, as for missing credentials
+            return str(error) or type(error).__name__
         self._has_reached_root = True
         return ""
 

@@ -40,6 +40,7 @@ BLOCK_BYTES: Final = REQUEST_BYTES
 
 PROXY_SCHEME: Final = "mlflow-artifacts:"
 
+_BUCKET_SCHEMES: Final = frozenset({"s3", "s3a", "gs", "gcs", "az", "abfs", "abfss"})
 _SEPARATORS: Final = re.compile(r"[/\\]")
 
 
@@ -124,6 +125,12 @@ class ArtifactRoot:
     def stat(self, path: str) -> Entry | None:
         """Return the entry at a path, or None if there is none."""
         return self._backend.stat(self._check(path))
+
+    def check(self) -> None:
+        """Raise an error unless the storage answers and has the root's bucket. A directory is created on demand."""
+        self.stat("readiness-check")  # no such file exists
+        if self.uri.partition(":")[0] in _BUCKET_SCHEMES:
+            remote.require_bucket(Source(self.uri))
 
     def entries(self, path: str) -> list[Entry]:
         """List a directory, by name; empty if it is a file or missing."""

@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import Any, TypeAlias
 
 from replica.datasets.content.digests import for_each
-from replica.datasets.content.errors import NoData, WriteFailed
+from replica.datasets.content.errors import AccessDenied, NoData, WriteFailed
 from replica.datasets.content.sources import REQUEST_BYTES, Source
 
 Info: TypeAlias = dict[str, Any]
@@ -24,6 +24,17 @@ def stat(source: Source) -> Info:
     """Describe a file or directory. Raises `NoData`."""
     system, path = source.filesystem()
     return dict(source.retry(lambda: system.info(path)))
+
+
+def require_bucket(source: Source) -> None:
+    """Raise `NoData` if a location's bucket or container does not exist."""
+    system, path = source.filesystem()
+    bucket = path.partition("/")[0]
+    try:
+        with suppress(AccessDenied):  # a credential may be limited to a prefix
+            source.retry(lambda: system.info(bucket))
+    except NoData:
+        raise NoData(f"the bucket {bucket!r} of {source.uri} does not exist: create it first") from None
 
 
 def list_directory(directory: Source) -> list[Info]:

@@ -19,6 +19,7 @@ from replica.metadata.backup import api as backups
 from replica.metadata.storage.file_paths import upload_directory
 from replica.metadata.storage.file_storage import StoredDirectory
 from replica.metadata.tracking.files import fetch_files
+from tests.integration.access.support import console_client
 from tests.support.file_names import contents, make
 from tests.support.object_stores import PAGE_ITEMS
 from tests.support.s3 import BUCKET
@@ -299,3 +300,12 @@ def test_a_refusal_names_its_cause_and_is_not_retried(storage, tmp_path):
     with pytest.raises(AccessDenied):
         upload(path, storage.url)
     assert len(requests) < 6
+
+
+@every_service
+async def test_a_console_is_ready_only_if_its_bucket_exists(storage, console, caplog, monkeypatch):
+    monkeypatch.setattr("replica.console.readiness.CHECK_TIMEOUT_S", 60)
+    assert (await console.get("/ready")).text == "OK"
+    async with console_client("memory:", storage.url.replace(BUCKET, "mistyped", 1)) as mistyped:
+        assert (await mistyped.get("/ready")).text == "the artifact root is unreachable"
+    assert "the bucket 'mistyped'" in caplog.text
