@@ -363,6 +363,8 @@ class Promotion(msgspec.Struct, frozen=True, kw_only=True):
     revision: int = 0
     time_ms: int = 0
     actor: str = ""
+    user: str = ""
+    """As in `AuditRecord`: what the writer calls itself, and the user that it had authenticated as."""
     action: str = ""
     """That of the audit record, such as ``alias``, ``log model`` or ``rollback``."""
     changes: tuple[StageChange, ...] = ()
@@ -375,6 +377,11 @@ class Promotion(msgspec.Struct, frozen=True, kw_only=True):
     def label(self) -> str:
         """The alias, or ``MODEL/STAGE``, as in the audit log."""
         return self.name if self.stage is None else f"{self.name}/{self.stage}"
+
+    @property
+    def author(self) -> str:
+        """The user, with the actor if that differs, for display."""
+        return self.actor if self.user in {"", self.actor} else f"{self.user} as {self.actor}"
 
     @property
     def description(self) -> str:

@@ -98,5 +98,5 @@ def rollback(*, name: str, stage: str | None, if_current: str | None, as_json: b
 
 
 def _row(move: Promotion) -> tuple[str, ...]:
-    cells = (time_text(move.time_ms), move.actor, move.label, move.before_name, move.after_name, move.description)
+    cells = (time_text(move.time_ms), move.author, move.label, move.before_name, move.after_name, move.description)
     return str(move.revision), *(cell or "-" for cell in cells)

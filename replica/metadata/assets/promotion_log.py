@@ -43,6 +43,7 @@ class PromotionRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     actor: str = ""
     action: str = ""
     time_ms: int = 0
+    user: str = ""
 
 
 decode_promotion: Final = msgspec.msgpack.Decoder(PromotionRecord).decode
@@ -138,7 +139,9 @@ class PromotionLog:
         history = self._keys.promotion_history(asset, record.name, is_stage=record.is_stage)
         if not record.replaced:  # otherwise the alias's own key makes two moves conflict
             txn.require_prefix_unchanged(history)
-        record = msgspec.structs.replace(record, actor=self._db.actor, action=txn.action, time_ms=now_ms())
+        record = msgspec.structs.replace(
+            record, actor=self._db.actor, user=self._db.user or "", action=txn.action, time_ms=now_ms()
+        )
         txn.put(self._keys.promotion(history, txn.revision), encode(record))
 
 

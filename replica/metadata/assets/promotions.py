@@ -32,7 +32,7 @@ PROMOTIONS_MAX: Final = 1000
 
 RECORDS_PER_READ: Final = 64
 
-_RECORDED: Final = ("before", "after", "time_ms", "actor", "action", "changes")
+_RECORDED: Final = ("before", "after", "time_ms", "actor", "user", "action", "changes")
 
 
 class Pointer(NamedTuple):
@@ -142,7 +142,9 @@ class PromotionStore:
         if stage is not None:
             await self._models.define_types()
         move, revision = await self._db.commit("rollback", build, prefetch=[self._keys.alias(name)])
-        return replace(move, revision=revision, time_ms=now_ms(), actor=self._db.actor, action="rollback")
+        return replace(
+            move, revision=revision, time_ms=now_ms(), actor=self._db.actor, user=self._db.user or "", action="rollback"
+        )
 
     async def _earlier_target(self, txn: TransactionBuilder, pointer: Pointer) -> tuple[Artifact, dict[int, str]]:
         """Return the target of a rollback, read for update, and the stages that later versions came from, by number."""
