@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import posixpath
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from typing import TYPE_CHECKING, Any, Final
@@ -28,10 +29,11 @@ from replica.metadata.model import Artifact
 from replica.metadata.objects.file_registry import Release, has_brought, path_of, reference_of
 from replica.metadata.space.garbage import FileGroup, Garbage
 from replica.metadata.space.reports import Deletion, Progress, Reason, Size, ignore_progress
-from replica.metadata.storage.file_paths import PARENTS, FilePath, parse_path
+from replica.metadata.storage.file_paths import PARENTS, STORES, FilePath, parse_path, prefix_tag
 from replica.metadata.storage.keys import LAYOUT_3, trailing_id
 from replica.metadata.storage.transaction import OPERATIONS_MAX
 from replica.platforms import native_path
+from replica.teams import ROOT_PREFIX
 
 if TYPE_CHECKING:
     from replica.metadata.storage.file_storage import StoredDirectory, StoredFile
@@ -229,7 +231,9 @@ class FileCollector:
     def _obstacle(self, entry: Garbage, location: str, *, empty: bool, condemned: bool) -> Reason | None:
         """Return why garbage has to stay for now, if it does."""
         policy, identity, survey = self._policy, self._registry.identity, self._survey
-        if (store := entry.store or identity.original) not in {identity.id, *policy.adopt}:
+        store = entry.store or identity.original
+        is_own = store == identity.id and not (entry.store and self._is_outside_team(location))
+        if not (is_own or store in policy.adopt):
             self._report.other_stores = sorted({*self._report.other_stores, store})
             return "foreign"
         recent = policy.before_ms is not None and entry.since_ms > policy.before_ms
@@ -242,6 +246,14 @@ class FileCollector:
             "pinned": self._pinned,
         }
         return next((reason for reason, applies in obstacles.items() if applies), None)
+
+    def _is_outside_team(self, location: str) -> bool:
+        """Return True if this is a team's store, and a location is not in one of its directories.
+
+        A member can write any record, and an administrator who collects the garbage can reach every team's files.
+        """
+        prefix = self._keys.prefix.decode()
+        return prefix.startswith(ROOT_PREFIX) and f"/{STORES}/{prefix_tag(prefix)}" not in posixpath.normpath(location)
 
     def _leave(self, reason: Reason, sizes: Iterable[int]) -> None:
         for size in sizes:

@@ -1,18 +1,22 @@
 """One console for all teams, and the names that its changes get in the audit log."""
 
 import asyncio
+import hashlib
 import re
+from contextlib import ExitStack
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
+from msgspec.msgpack import encode
 
 import synod
 from replica.cli import main
 from replica.client import connect_async
 from replica.metadata import AsyncMetadata
-from replica.metadata.storage.file_paths import prefix_tag
+from replica.metadata.objects.file_registry import Registration, Release
+from replica.metadata.storage.file_paths import parse_path, prefix_tag
 from replica.metadata.tracking.connections import CONNECTIONS
 from replica.passwords import password_token
 from replica.teams import team_prefix
@@ -22,6 +26,7 @@ from tests.integration.console.support import served
 from tests.support.mlflow import console_process, mlflow_python, run_script
 from tests.support.mlflow_routes import API, NATIVE, Scenario
 from tests.support.nodes import nodes
+from tests.support.s3 import BUCKET, s3_server
 
 ROOT, ANN, BOB = (password_token(name, "secret") for name in ("root", "ann", "bob"))
 
@@ -155,11 +160,37 @@ async def test_the_audit_log_and_model_versions_name_the_authenticated_user(site
     async with connect_async(site.address, token=await site.admin.auth.create_token("laptop", user="ann")) as store:
         native = AsyncMetadata(store, prefix=team_prefix("vision"), actor="nightly")
         await native.publish(await native.draft("model", "net", properties={"synod.author": "bob"}))
-    assert await last_change() == ("publish", "nightly", "ann")
+        assert await last_change() == ("publish", "nightly", "ann")
+        await native.alias("net@best", await native.lookup("net@3"))
+        moves = [await native.rollback("net@best"), *await md.promotions("net@best")]
+    assert [move.author for move in moves] == ["ann as nightly"] * 3 + ["ann"]
+    assert "<td>ann as nightly</td>" in (await client.get("/promotions", params={"name": "net@best"})).text
     found = await client.get(API + "model-versions/search")
     assert [each["user_id"] for each in found.json()["model_versions"]] == ["ann", "token:robot", "ann"]
     assert "<td>token:robot</td>" in (await client.get("/models/net")).text
     assert 'ann <span class="type">as nightly' in (await client.get("/audit")).text
+
+
+async def test_an_administrators_gc_removes_no_file_of_another_store_whatever_a_member_records(site):
+    own, other = (f"stores/{prefix_tag(team_prefix(team))}" for team in ("vision", "vision-2"))
+    paths = [
+        f"{own}mlflow/1/{'1' * 32}/artifacts",
+        f"{other}mlflow/1/{'2' * 32}/artifacts",
+        f"{own}mlflow/../../{other}mlflow/./1/{'3' * 32}/artifacts",
+        f"{other}unassigned/1/f-{'4' * 32}",
+        f"1/{'5' * 32}/artifacts",
+    ]
+    files, store = [site.root / path / "weights" for path in paths], await site.md.backend.files.identity.ensure()
+    async with connect_async(site.address, token=ANN, timeout_s=60) as member:
+        for file in files:
+            file.parent.mkdir(parents=True)
+            file.write_text("content")
+            uri, keys = file.as_uri(), site.md.keys
+            await member.put(keys.registration(parse_path(uri)), encode(Registration(uri, store, 0, True)))
+            await member.put(keys.release(parse_path(uri)), encode(Release(uri, 0)))
+    report = await site.md.gc(grace_s=0)
+    assert [file.resolve().exists() for file in files] == [False] + [True] * 4
+    assert report.files_left["foreign"].count == 4
 
 
 async def test_a_right_guess_does_not_evade_the_limit_on_wrong_passwords(site):
@@ -245,3 +276,27 @@ async def test_each_team_has_its_own_data_cache(site, tmp_path, monkeypatch):
     page = await enter(site.client, "vision", "").get(f"/artifacts/{version.id}/data", headers=bearer(ANN))
     assert "<td>classified</td>" in page.text
     assert list((tmp_path / "cache/teams/vision/notes").iterdir())
+
+
+@pytest.mark.peers
+async def test_on_s3_only_a_member_gets_presigned_urls_and_files_of_a_team(site, tmp_path, monkeypatch):
+    mlflow, directory = "/api/2.0/mlflow-artifacts/", f"stores/{prefix_tag(team_prefix('vision'))}{'0' * 16}/1"
+    stored, new = (f"{directory}/f-{digit * 32}/weights" for digit in "12")
+    content = {"content": b"w", "params": {"path": stored, "digest": f"sha256:{hashlib.sha256(b'w').hexdigest()}"}}
+    calls = [
+        ("PUT", NATIVE + "content", content),
+        *(("GET", NATIVE + name, {"params": {"path": stored}}) for name in ("content", "link", "status", "listing")),
+        ("POST", NATIVE + "parts", {"params": {"path": new, "count": 1}}),
+        ("GET", f"{mlflow}presigned/{stored}", {}),
+        ("POST", f"{mlflow}mpu/create/{directory}", {"json": {"path": "large"}}),
+        ("DELETE", f"{mlflow}artifacts/{stored}", {}),
+    ]
+    (tmp_path / "s3").mkdir()
+    with ExitStack() as stack:
+        url = await asyncio.to_thread(stack.enter_context, s3_server(tmp_path / "s3"))
+        monkeypatch.setitem(pytest.importorskip("fsspec.config").conf, "s3", {"endpoint_url": url})
+        async with console_client(site.address, f"s3://{BUCKET}/root", teams=True) as client:
+            for method, path, options in calls:
+                for team, token, status in (("vision", BOB, 403), ("vision-2", BOB, 403), ("vision", ANN, 200)):
+                    response = await client.request(method, f"/t/{team}{path}", headers=bearer(token), **options)
+                    assert response.status_code == status, (method, path, team, response.text)
