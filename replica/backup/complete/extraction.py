@@ -17,6 +17,7 @@ from replica.metadata.backup.repository import BackupError, CatalogEntry, Reposi
 from replica.metadata.backup.trace_files import TRACES
 from replica.metadata.storage.addresses import root_uri
 from replica.metadata.store import AsyncMetadata
+from replica.metadata.sync import Metadata
 from replica.metadata.traces.store import TraceStore
 from replica.metadata.transfer.exporter import export_revision, origin_of
 from replica.metadata.transfer.files import write_lines
@@ -43,6 +44,7 @@ def extract_store(backups: CompleteBackups, name: str, prefix: str) -> Iterator[
         backups.write_keys(complete, directory / "keys")
         with scratch_store(directory / "keys") as (store, revision):
             origin, left_out = store.call(partial(_export, prefix, revision, trace_root, directory / "records"))
+            protects_versions = Metadata(store, prefix=prefix).protect_versions(None) or msgspec.UNSET
         problems += left_out
         repository = Repository(directory / "repository", base=backups.repository)
         with (directory / "records").open("rb") as lines:
@@ -50,7 +52,13 @@ def extract_store(backups: CompleteBackups, name: str, prefix: str) -> Iterator[
         own = _without_foreign([entry for entry in entries if entry.object != TRACES], problems)
         catalog = list(repository.save_lines((msgspec.json.encode(entry) + b"\n" for entry in own), verify=False))
         snapshot = Snapshot(
-            origin=origin, revision=revision, root=files.root, records=records, catalog=catalog, problems=problems
+            origin=origin,
+            revision=revision,
+            root=files.root,
+            records=records,
+            catalog=catalog,
+            problems=problems,
+            protects_versions=protects_versions,
         )
         repository.write_file(f"snapshots/{name}.json", msgspec.json.encode(snapshot))
         yield repository

@@ -110,6 +110,7 @@ class SnapshotWriter:
             stream = export_revision(metadata, revision, traces=traces, on_problem=report.problems.append)
             report.records = await write_lines(stream, exported)
             owners, report.external = await read_owners(metadata, self._roots, revision)
+            protection = await metadata.backend.db.get_key(metadata.keys.protection, revision)
             exported.seek(0)
             records = await self._save_lines(exported)
             entries = await self._save_files(owners, progress)
@@ -122,6 +123,7 @@ class SnapshotWriter:
             records=records,
             catalog=catalog,
             problems=report.problems,
+            protects_versions=protection is not None or msgspec.UNSET,
         )
         report.snapshot = await asyncio.to_thread(repository.add_snapshot, snapshot)
         digests = {file.digest for entry in entries for file in entry.files}

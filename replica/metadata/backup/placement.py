@@ -1,7 +1,8 @@
 """Where a restore puts the files of each object, and the addresses that the object gets.
 
 The files of new objects go below the target store's own directory, so the store shares none with the original, even in
-the same artifact root. Their paths depend only on the backup and the store, so a repeated restore finds them.
+the same artifact root. Their paths depend only on the backup and the store, so a repeated restore finds them. An
+artifact whose directory has other files here gets one to itself.
 """
 
 from __future__ import annotations
@@ -14,7 +15,8 @@ from msgspec.structs import replace
 
 from replica.datasets.content.listing import check_name
 from replica.datasets.content.manifest import MANIFEST
-from replica.metadata.assets.stored_files import path_in, uri_in
+from replica.metadata.assets.stored_files import StorageOptions, path_in, uri_in
+from replica.metadata.backup.occupancy import Occupancy
 from replica.metadata.backup.repository import CatalogEntry, SavedFile, Snapshot
 from replica.metadata.identifiers import PROXY, is_external_run_id, padded_native_id
 from replica.metadata.lifecycle.run_directories import private_directory
@@ -22,6 +24,7 @@ from replica.metadata.mlflow.models.locations import proxied_path, proxied_uri
 from replica.metadata.mlflow.store import MlflowStore
 from replica.metadata.model import (
     ARTIFACT_URI,
+    DETAILS_PROPERTY,
     EXPERIMENT,
     FILE_TYPE,
     LOGGED_MODEL_TYPE,
@@ -30,9 +33,17 @@ from replica.metadata.model import (
     Execution,
 )
 from replica.metadata.relocation import map_custom_uris
-from replica.metadata.storage.file_paths import STORES, FilePath, hash_path, parse_path, to_location, upload_directory
+from replica.metadata.storage.file_paths import (
+    STORES,
+    FilePath,
+    enclosing_paths,
+    hash_path,
+    parse_path,
+    to_location,
+    upload_directory,
+)
 from replica.metadata.store import AsyncMetadata
-from replica.metadata.transfer.plan import label_of, mlflow_run_id
+from replica.metadata.transfer.plan import is_mlflow_upload, label_of, mlflow_run_id
 from replica.metadata.transfer.records import ObjectRecord
 
 
@@ -49,8 +60,16 @@ class FilePlacement:
     """The paths of one restore's files in the root of the store with the id ``store``."""
 
     def __init__(
-        self, metadata: AsyncMetadata, snapshot: Snapshot, catalog: Mapping[str, CatalogEntry], root: str, store: str
+        self,
+        metadata: AsyncMetadata,
+        snapshot: Snapshot,
+        catalog: Mapping[str, CatalogEntry],
+        root: str,
+        *,
+        store: str,
+        options: StorageOptions,
     ) -> None:
+        self._occupancy = Occupancy(metadata.backend, root, options)
         self._db, self._mlflow = metadata.backend.db, MlflowStore(metadata, root)
         self._snapshot, self._catalog, self._root, self._store = snapshot, catalog, root, store
         self.copies: dict[str, Copy] = {}
@@ -58,6 +77,10 @@ class FilePlacement:
         self.registrations: dict[str, Mapping[str, Any]] = {}
         """The properties of each new URI."""
         self.conflicts: list[str] = []
+        self.withheld: dict[str, str] = {}
+        """The conflict for each path at which a file would change an artifact here, unless it is restored elsewhere."""
+        self._run_directories: set[str] = set()
+        """The paths here of the runs' directories."""
         self._paths: dict[str, str] = {}
         """The path in the root for each new object, by its id in the backup."""
         self._run_names: dict[str, str] = {}
@@ -81,19 +104,24 @@ class FilePlacement:
         if record.kind == "execution" and not keeps_directory:
             return  # its id names its directory, and changes; its uploads are restored as artifacts
         if here is None:
-            path = self._paths[record.id] = await self._new_path(record, uid, entry)
+            path = self._paths[record.id] = await self._free_path(record, uid, entry)
         elif not (path := await self._existing_path(record, here)):
             return
         elif record.kind == "execution":
             self._run_paths[entry.path] = path
-        directory = path if all(file.name for file in entry.files) else path.rpartition("/")[0]
+        if record.kind == "execution":
+            self._run_directories.add(path)
+        occupants = None if record.digest else await self._occupancy.read(path)
         has_manifest, group = MANIFEST in record.custom, parse_path(f"/{path}")
         # MLflow's clients overwrite files, and users those that Synod did not write.
         is_immutable = group is not None and group.kind != "mlflow"
         # In MLflow's directories, only the owner registers a file: one without an artifact would look like garbage.
         registers = here is None and (is_immutable or record.type in {FILE_TYPE, LOGGED_MODEL_TYPE})
-        for file in entry.files:
-            target = check_name(f"{directory}/{file.name}".lstrip("/") if file.name else path)
+        for target, file in _targets(path, entry):
+            if occupants and not file.is_manifest and (other := occupants.extended_by(target)):
+                uri = uri_in(self._root, target)
+                self.withheld[target] = f"{label_of(record)}: {uri} is not restored, since it would change {other}"
+                continue
             is_known = has_manifest or file.digest == record.digest
             may_replace = is_known and (is_immutable or (here is not None and record.type == FILE_TYPE))
             if may_replace or target not in self.copies:
@@ -102,6 +130,22 @@ class FilePlacement:
                 self.registrations.setdefault(uri_in(self._root, target), {})
         if registers and has_manifest:
             self.registrations[uri_in(self._root, path) + "/" * record.uri.endswith("/")] = record.custom
+
+    async def _free_path(self, record: ObjectRecord, uid: str, entry: CatalogEntry) -> str:
+        """Return the usual path of a new object, or one of its own if the artifacts here have other files there."""
+        path = await self._new_path(record, uid, entry)
+        group = parse_path(f"/{path}")
+        if group is None or not entry.files or not (MANIFEST in record.custom or record.type == FILE_TYPE):
+            return path
+        digests = {target: file.digest for target, file in _targets(path, entry) if not file.is_manifest}
+        if (await self._occupancy.read(path)).agree_with(path, digests):
+            return path
+        for target in digests if record.type == FILE_TYPE else ():
+            self.withheld.pop(target, None)
+        source = f"{uid} {sorted(digests.items())}"
+        if is_mlflow_upload(record):
+            return f"{STORES}/{self._store}/0/{hash_path(source).decode()}/artifacts/{group.inner}"
+        return await self._upload_path(source, group.inner)
 
     async def _new_path(self, record: ObjectRecord, uid: str, entry: CatalogEntry) -> str:
         group = parse_path(f"/{entry.path}")
@@ -113,6 +157,9 @@ class FilePlacement:
             source, inner = group.directory, group.inner
         else:
             source, inner = group.directory, f"{group.directory.rpartition('/')[2]}/{group.inner}"
+        return await self._upload_path(source, inner)
+
+    async def _upload_path(self, source: str, inner: str) -> str:
         upload = self._snapshot.origin
         while True:  # the directory of an earlier restore may have been collected, and is never used again
             upload = "f-" + hash_path(f"{upload} {source}").decode()
@@ -171,4 +218,15 @@ class FilePlacement:
         if isinstance(manifest := custom.get(MANIFEST), dict) and manifest.get("external_uri"):
             custom[MANIFEST] = manifest | {"external_uri": "" if is_directory else uri_in(self._root, f"{parent}/")}
         uri = uri_in(self._root, path) + "/" * is_directory
+        if record.asset and manifest and isinstance(details := custom.get(DETAILS_PROPERTY), dict):
+            # MLflow's client would download what the run has at the source, which need not be this version's files.
+            follows_run = str(details.get("storage_location") or details.get("source")).startswith("runs:/")
+            if follows_run and self._run_directories.isdisjoint(enclosing_paths(path)):
+                custom[DETAILS_PROPERTY] = details | {"storage_location": self._mlflow.locations.to_mlflow(uri)}
         return replace(record, uri=to_location(uri) if record.uri.startswith("/") else uri, custom=custom)
+
+
+def _targets(path: str, entry: CatalogEntry) -> list[tuple[str, SavedFile]]:
+    """Return the path in the root of each file of an object that is put at ``path``."""
+    directory = path if all(file.name for file in entry.files) else path.rpartition("/")[0]
+    return [(check_name(f"{directory}/{file.name}".lstrip("/") if file.name else path), file) for file in entry.files]

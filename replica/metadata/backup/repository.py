@@ -94,6 +94,8 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     """The parts of the stream of `CatalogEntry`."""
     problems: list[str]
     """The files that could not be saved."""
+    protects_versions: bool | msgspec.UnsetType = msgspec.UNSET
+    """Written only if True. A restore reports this setting, and leaves the target's as it is."""
 
 
 class _Format(msgspec.Struct):

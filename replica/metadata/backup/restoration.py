@@ -82,14 +82,16 @@ class SnapshotRestorer:
             await importer.planner.run(report.imported)
             if self._catalog:
                 store = (await files.identity.read() or _NO_STORE) if dry_run else await files.identity.ensure()
-            placement = FilePlacement(metadata, snapshot, self._catalog, self._root, store)
+            placement = FilePlacement(metadata, snapshot, self._catalog, self._root, store=store, options=self._options)
             await self._place_files(metadata, source, importer, placement)
             await self._copy_files(placement, progress)
             for uris in batched(() if dry_run else placement.registrations, BATCH_REGISTRATIONS):
                 await metadata.backend.db.transact(None, partial(self._register, placement, uris))
             traces = TraceStore(metadata.backend, [self._root], self._options)
             await importer.apply(traces, relocate=placement.relocate)
-        report.imported.conflicts += sorted(placement.conflicts)
+            if snapshot.protects_versions is True and not await metadata.protect_versions(None):
+                placement.conflicts.append("versions are protected in the source, but not here; see `synod md protect`")
+        report.imported.conflicts += sorted([*placement.conflicts, *placement.withheld.values()])
         report.problems = [*(f"not backed up: {problem}" for problem in snapshot.problems), *sorted(report.problems)]
         return report
 

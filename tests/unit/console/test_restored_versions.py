@@ -1,0 +1,79 @@
+"""A restore gives each version exactly its own files, although uploads change the directories that versions share."""
+
+from contextlib import asynccontextmanager
+
+import pytest
+
+from replica.client import connect_async
+from replica.metadata import AsyncMetadata
+from replica.metadata.backup.api import backup, restore
+from replica.metadata.check import check
+from tests.support.file_site import FileSite
+from tests.support.mlflow_routes import api_client
+
+from .test_file_layer import MODEL, kinds, run_with_model, site, source_in  # noqa: F401
+
+# ruff: noqa: F811
+
+
+@asynccontextmanager
+async def team_site(tmp_path):
+    store, root = connect_async("memory:"), tmp_path / "team"
+    async with api_client(root, lambda *_, **__: store) as http:
+        yield FileSite(http, AsyncMetadata(store), root, tmp_path / "team-scratch")
+        assert not (await check(store)).faults
+
+
+async def restore_into(target, tmp_path, **selection):
+    report = await restore(target.md, tmp_path / "backup", artifacts=target.root, **selection)
+    assert report.problems == []
+    await target.md.gc(grace_s=0, unregistered=True, artifacts=target.root)
+    assert (await target.md.check_files()).faults == []
+    return report
+
+
+@kinds("uploaded", "logged", "uploaded to a training")
+@pytest.mark.parametrize("name", ["data/weights", pytest.param("added", marks=pytest.mark.heavy)])
+async def test_a_repeated_move_changes_no_version_and_brings_the_new_one_whole(site, tmp_path, kind, name):
+    run = await run_with_model(site, kind)
+    await site.register(run, source_in(kind))
+    async with team_site(tmp_path) as team:
+        await backup(site.md, tmp_path / "backup")
+        await restore_into(team, tmp_path)
+        await site.file("PUT", f"{await site.download_uri('net@1')}/{name}", b"trained")
+        await site.register(run, source_in(kind))
+        await backup(site.md, tmp_path / "backup")
+        await restore_into(team, tmp_path)
+        assert (await restore_into(team, tmp_path)).copied_files == 0
+        assert (await team.version("net@1"), await team.version("net@2")) == (MODEL, MODEL | {name: b"trained"})
+
+
+@kinds("uploaded", "logged in a parent")
+async def test_a_version_that_is_restored_beside_its_run_does_not_follow_the_run(site, tmp_path, kind):
+    run = await run_with_model(site, kind)
+    async with team_site(tmp_path) as team:
+        await backup(site.md, tmp_path / "backup")
+        await restore_into(team, tmp_path)
+        await site.put(run, f"{source_in(kind)}/data/weights", b"trained")
+        await site.register(run, source_in(kind))
+        await backup(site.md, tmp_path / "backup")
+        await restore_into(team, tmp_path, models="net")
+        assert await team.version("net@1") == MODEL | {"data/weights": b"trained"}
+
+
+async def test_a_deleted_file_comes_back_to_its_run_and_not_to_a_version(site, tmp_path):
+    run = await run_with_model(site, "uploaded")
+    await site.register(run, "model")
+    await backup(site.md, tmp_path / "backup")
+    await site.file("DELETE", await site.uri(run, "model/MLmodel"))
+    await restore_into(site, tmp_path)
+    assert (await site.version("net@1"), await site.tree(run, "model")) == ({"data/weights": b"weights"}, MODEL)
+
+
+async def test_a_store_that_does_not_protect_versions_as_the_source_did_is_reported(site, tmp_path):
+    await site.md.protect_versions()
+    await backup(site.md, tmp_path / "backup")
+    assert (await restore_into(site, tmp_path)).imported.conflicts == []
+    await site.md.protect_versions(False)
+    assert "synod md protect" in (await restore_into(site, tmp_path)).imported.conflicts[0]
+    assert not await site.md.protect_versions(None)
