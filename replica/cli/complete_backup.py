@@ -151,12 +151,15 @@ def put_files_back(source: str, snapshot: str | None, artifacts: str | None, *, 
         report = restore_files(backups, complete, root=root, replace=replace, progress=progress)
     lines = [f"snapshot {name}: copied {report.copied_files} of {report.files} files, {report.copied_bytes:,} bytes"]
     lines += [f"in {root}" for root in report.roots]
-    if report.relocations:
+    if report.relocations or report.records:
         lines.append("when the store runs, record the new root:")
         lines += [
             shlex.join(["synod", "md", "relocate", old, new, "--prefix", prefix])
             for prefix, old, new in report.relocations
         ]
+        for prefix, record in report.records.items():
+            consoles = (f"--console={url}" for url in record.consoles)
+            lines.append(shlex.join(["synod", "md", "root", record.root, *consoles, "--prefix", prefix]))
     _echo([*lines, *report.problems], complete.warnings)
     sys.exit(FAILED if report.problems else 0)
 

@@ -20,7 +20,6 @@ from replica.client import AsyncStore, Store
 from replica.client.errors import PermissionDenied, StorageFull, SynodError
 from replica.datasets.content.digests import Progress
 from replica.datasets.content.errors import ContentError
-from replica.kv import artifact_roots
 from replica.metadata.backend import Backend
 from replica.metadata.backup.creation import SavedFiles, SnapshotWriter
 from replica.metadata.backup.repository import BackupError
@@ -37,7 +36,7 @@ from replica.storage.snapshots.backup import BackupHeader, BackupReader
 
 from .locks import RepositoryLock
 from .scratch import UNREADABLE, file_index, find_stores, scratch_directory
-from .snapshots import CompleteBackups, CompleteSnapshot, StoreFiles
+from .snapshots import CompleteBackups, CompleteSnapshot, StoreFiles, recorded_root
 
 ATTEMPTS: Final = 3
 """Backups of the keys, each of which is discarded if a metadata store was created after the pins."""
@@ -201,9 +200,8 @@ class CompleteBackup:
         """Return a store's artifact root. Without the cluster, its record is taken from the backup of the keys."""
         if live is not None:
             return live.call(lambda inner: RootLocator(inner, prefix).locate(self._artifacts))
-        values = (item.value for item in header.system_keys if item.key == artifact_roots.KEY)
-        recorded = [record.root for value in values if (record := artifact_roots.decode_roots(value).get(prefix))]
-        return RootAccess(root_uri(self._artifacts or os.environ.get(ROOT_VARIABLE) or "".join(recorded)), None)
+        recorded = recorded_root(header, prefix).root
+        return RootAccess(root_uri(self._artifacts or os.environ.get(ROOT_VARIABLE) or recorded), None)
 
     async def _save_files(
         self, prefix: str, access: RootAccess, revision: int, digests: dict[str, str], index: AsyncStore

@@ -6,6 +6,7 @@ import asyncio
 import posixpath
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from pathlib import Path
 from typing import Final, NamedTuple
 
 import msgspec
@@ -14,12 +15,14 @@ from replica.datasets.content.digests import Progress, ProgressMeter
 from replica.datasets.content.errors import Changed, ContentError, NoData, UnsafeName
 from replica.datasets.content.listing import check_name
 from replica.datasets.content.sources import Source
+from replica.kv.artifact_roots import RootRecord
 from replica.metadata.assets.stored_files import map_in_threads, path_in, require_inside
 from replica.metadata.backup.repository import CatalogEntry, Repository, SavedFile, copy_file, has_content
 from replica.metadata.backup.trace_files import TRACES
+from replica.metadata.storage.artifact_root import PROBE_FILE
 from replica.metadata.storage.file_paths import parse_path
 
-from .snapshots import CompleteBackups, CompleteSnapshot
+from .snapshots import CompleteBackups, CompleteSnapshot, recorded_root
 
 FAILURES_MAX: Final = 10
 """After this many files in a row could not be written to a root, its others are skipped."""
@@ -35,6 +38,8 @@ class FilesReport(msgspec.Struct, kw_only=True):
     """Where the files are now."""
     relocations: list[tuple[str, str, str]] = []
     """The prefix, and the old and new root, of each store whose files were put elsewhere."""
+    records: dict[str, RootRecord] = {}
+    """What those of these stores that had recorded their root have to record now, by prefix."""
     problems: list[str] = []
     """The files that the backup lacks or has damaged, and those that have other content in the root."""
 
@@ -58,9 +63,9 @@ def place_files(entries: Iterable[CatalogEntry], new_root: str | None) -> Iterat
     """Yield the files of a catalog, in the roots where they were or in ``new_root``."""
     for entry in entries:
         group = parse_path(f"/{entry.path}")
-        is_immutable = (
-            "/traces/spans/" in entry.path if entry.object == TRACES else bool(group and group.kind != "mlflow")
-        )
+        # MLflow's clients also write to logged files and models, through the directory of a version.
+        is_written_once = group is not None and (group.kind == "legacy" or group.name.startswith("d-"))
+        is_immutable = "/traces/spans/" in entry.path if entry.object == TRACES else is_written_once
         for file in entry.files:
             root, path = new_root or entry.root, f"{entry.path}/{file.name}".removesuffix("/")
             if file.uri and (inside := path_in(entry.root, file.uri)):
@@ -89,6 +94,16 @@ def restore_files(
         relocations.update((store.prefix, entry.root, root) for entry in entries if root and entry.root != root)
     report = copy_files(backups.repository, placements, replace=replace, progress=progress)
     report.roots, report.relocations = sorted({each.root for each in placements}), sorted(relocations)
+    for store in snapshot.stores:
+        record = recorded_root(snapshot.header, store.prefix)
+        if record.root and root and root != record.root:
+            report.records[store.prefix] = RootRecord(root, record.consoles)
+        elif record.root and not record.consoles and (directory := Source(record.root).path) is not None:
+            try:  # without a console, clients recognize the root only by this file
+                Path(directory).mkdir(parents=True, exist_ok=True)
+                Path(directory, PROBE_FILE).touch()
+            except OSError as error:
+                report.problems.append(f"{record.root}{PROBE_FILE} is not restored: {error}")
     report.problems[:0] = [f"not backed up: {problem}" for problem in snapshot.problems]
     return report
 

@@ -17,6 +17,7 @@ from typing import BinaryIO, Final
 import msgspec
 
 from replica.datasets.content.errors import ContentError
+from replica.kv import artifact_roots
 from replica.kv.operations import KeyValue
 from replica.metadata.assets.stored_files import StorageOptions
 from replica.metadata.backup.repository import BackupError, CatalogEntry, Digest, Repository
@@ -74,6 +75,12 @@ class _Document(msgspec.Struct, frozen=True, kw_only=True):
     version: int = VERSION
     checksum: str
     snapshot: msgspec.Raw
+
+
+def recorded_root(header: BackupHeader, prefix: str) -> artifact_roots.RootRecord:
+    """Return the record of a store's artifact root in a backup; an empty one if there is none."""
+    values = [item.value for item in header.system_keys if item.key == artifact_roots.KEY]
+    return (artifact_roots.decode_roots(values[0]).get(prefix) if values else None) or artifact_roots.RootRecord()
 
 
 def _checksum(content: msgspec.Raw) -> str:

@@ -21,6 +21,7 @@ from replica.metadata import Metadata
 from replica.metadata.backup.repository import BackupError
 from replica.metadata.mlflow.store import MlflowStore
 from replica.metadata.storage.addresses import root_uri
+from replica.metadata.storage.artifact_root import RootLocator
 from replica.metadata.traces.model import Span, Trace, TraceInfo
 from replica.metadata.traces.store import open_traces
 from replica.metadata.tracking import files
@@ -190,11 +191,28 @@ def test_an_overwritten_file_is_a_warning_and_is_replaced_only_on_request(vision
     assert "overwritten" in back_up()["warnings"][0]
     assert "overwritten" in synod("restore backup --rehearse").stderr
     path.write_bytes(b"third!")
-    next(root.rglob("0.bin")).write_bytes(b"damaged!")
+    (logged := next(root.rglob("0.bin"))).write_bytes(b"uploaded")  # to the directory of a version
     assert "last.ckpt has other content" in synod("restore backup --files", 1).stdout
-    assert (path.read_bytes(), content_of(vision.resolve("net@1"))) == (b"third!", b"weights0")
+    assert (path.read_bytes(), logged.read_bytes()) == (b"third!", b"uploaded")
     synod("restore backup --files --replace")
-    assert path.read_bytes() == b"second"
+    assert (path.read_bytes(), content_of(vision.resolve("net@1"))) == (b"second", b"weights0")
+
+
+@pytest.mark.heavy
+def test_clients_reach_the_recorded_root_after_its_files_are_restored(cluster, vision, root, tmp_path, monkeypatch):
+    def locate():
+        return vision.store.call(lambda store: RootLocator(store, "vision/").locate(write=True))
+
+    synod(f"md root {root} --prefix vision/")
+    monkeypatch.delenv("SYNOD_ARTIFACTS")
+    back_up()
+    shutil.rmtree(root)
+    synod("restore backup --files")
+    assert locate() == (root_uri(root), None)
+    shutil.rmtree(root)
+    for line in synod("restore backup --files --artifacts moved").stdout.split("root:\n")[1].splitlines():
+        synod(line.removeprefix("synod "))
+    assert locate() == (root_uri(tmp_path / "moved"), None)
 
 
 @pytest.mark.heavy
