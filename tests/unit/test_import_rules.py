@@ -127,12 +127,14 @@ def test_the_metadata_store_is_written_against_the_client_alone():
         "replica.file_locks",
         "replica.ownership",
         "replica.scratch_files",
+        "replica.teams",
     )
     for path in sorted((ROOT / "replica/metadata").rglob("*.py")):
         # These use the package that reads and writes data; the port of the local store names the client's frames.
         with_files = {"contents.py", "store.py", "sync.py", "files.py", "locations.py", "sources.py", "artifacts.py"}
         with_files |= {"stored_files.py", "file_check.py", "relocation.py", "file_storage.py", "deleter.py"}
-        with_files |= {"traces.py", "artifact_root.py", "file_copies.py"}
+        with_files |= {"traces.py", "artifact_root.py", "file_copies.py", "manifests.py", "file_tree.py"}
+        with_files |= {"tree_downloads.py"}
         door = (
             ("replica.datasets.content",) if path.name in with_files or path.parent.name in {"backup", "traces"} else ()
         )
