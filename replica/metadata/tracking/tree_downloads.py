@@ -62,6 +62,8 @@ class TreeSelector:
                 return selection
             if logged and (await asyncio.to_thread(list_selection, selection, self._options))[0]:
                 return selection
+            if path in files:  # a later file or directory hides it in the tree
+                return files[path]
         known = ", ".join(list(files)[:20]) or "none"
         raise NotFound(f"{run.label} has no file called {name!r} (available: {known})")
 
@@ -77,6 +79,7 @@ class TreeSelector:
     async def _unrecorded(self, run: Execution, path: str, files: Mapping[str, Artifact]) -> dict[str, Source]:
         """List the files at a path of the run's directory that no artifact has, as after an import."""
         from replica.datasets.content.drivers import is_chained
+        from replica.datasets.content.errors import AccessDenied
         from replica.datasets.content.sources import Source, is_web
 
         uri, _, is_layer = await read_run_directory(self._backend, run, self._revision)
@@ -88,7 +91,12 @@ class TreeSelector:
             directory = Source(uri, self._options)
         else:
             return {}
-        names = await asyncio.to_thread(_list_names, directory, path)
+        try:
+            names = await asyncio.to_thread(_list_names, directory, path)
+        except AccessDenied:
+            if directory.console is None:
+                raise
+            return {}  # as in a shared root: the directory is not the team's, so its uploads were stored elsewhere
         if not (names := [name for name in names if name not in files]):
             return {}
         is_deleted = await read_deleted(self._metadata, directory.uri, self._revision)

@@ -28,6 +28,7 @@ from replica.client.errors import InvalidArgument
 from replica.datasets.content import Unavailable, console_client, console_upload
 from replica.datasets.content.errors import AccessDenied
 from replica.datasets.content.http_connections import HttpConnections
+from replica.metadata import NotFound
 from replica.metadata.storage import artifact_root
 from replica.metadata.tracking.connections import CONNECTIONS
 from replica.node.clients.access import hash_token
@@ -403,6 +404,19 @@ def test_files_are_checked_backed_up_pruned_and_collected_through_the_console(si
     assert md.gc(grace_s=0).files.count == 1
     assert site.count("DELETE", "content") == 4
     assert [len(list(store.iterdir())) for store in site.root.glob("stores/*")] == [0]
+
+
+def test_a_team_downloads_any_part_of_a_run_from_a_shared_root(site, monkeypatch):
+    site.prefix = "team/tree/"
+    site.record(site.console(shared_artifacts=True)[0])
+    monkeypatch.setenv("SYNOD_TOKEN", "team")
+    with site.run() as run:
+        run.log_artifact(b"loss", "plots/loss")
+        run.log_artifact(site.write("model/w", b"weights").parent, "model")
+    assert contents(site.download(run, ".")) == {"plots/loss": b"loss", "model/w": b"weights"}
+    assert site.download(run, "model/w").read_bytes() == b"weights"
+    with pytest.raises(NotFound):
+        site.download(run, "mistyped")
 
 
 def test_the_file_api_changes_no_file_and_keeps_callers_to_their_rights(site, monkeypatch):
