@@ -23,7 +23,13 @@ from replica.metadata.backend import Backend
 from replica.metadata.errors import WrongState
 from replica.metadata.mlflow.file_locks import FileLock, UploadTarget
 from replica.metadata.mlflow.files import forget_files, require_write_access
-from replica.metadata.mlflow.manifests import follow_deletion, model_type_number, read_holders, require_mutable
+from replica.metadata.mlflow.manifests import (
+    find_references,
+    follow_deletion,
+    model_type_number,
+    read_batch,
+    require_mutable,
+)
 from replica.metadata.mlflow.models.versions import SOURCE_ROLE
 from replica.metadata.mlflow.store import MlflowStore
 from replica.metadata.objects.file_registry import Content
@@ -93,7 +99,7 @@ class ArtifactUploads:
         if run:
             await forget_files(store.metadata, run, name, revision)
         for group in held:
-            await backend.db.transact("delete files", partial(_follow_deletion, backend, group), reading=True)
+            await _follow_deletion(backend, group)
         for each in stored:
             await asyncio.to_thread(self._root.delete, each)
 
@@ -193,16 +199,21 @@ class Upload:
         backend, copies = self._backend, {}
         if (number := await model_type_number(backend, txn)) is None:
             return {}
-        for edge in await txn.get_prefix(type_prefix(backend.keys.edges_of(run, EdgeCode.OUTPUTS), number)):
-            role = edge.value.decode()
-            if role.startswith(SOURCE_ROLE) and is_within(name, source := role.removeprefix(SOURCE_ROLE)):
-                version = await backend.assets.read_artifact(txn, trailing_id(edge.key))
-                top, inner = self._root.path_of(version.uri), relative_name(name, source)
-                if top is not None and await paths.scope.allows(top, write=True):
-                    if bool(inner) == version.uri.endswith("/"):
-                        copies[join(top, inner)] = version
-                elif version.uri:
-                    _LOG.warning("%s keeps its file %r, because %s is out of reach", version.name, name, version.uri)
+        edges = await txn.get_prefix(type_prefix(backend.keys.edges_of(run, EdgeCode.OUTPUTS), number))
+        sources = {
+            trailing_id(edge.key): source
+            for edge in edges
+            if (role := edge.value.decode()).startswith(SOURCE_ROLE)
+            and is_within(name, source := role.removeprefix(SOURCE_ROLE))
+        }
+        # Not read for update: a transaction has too few conditions for all versions of a long training.
+        for version in await backend.assets.artifacts(sources, txn.revision) if sources else ():
+            top, inner = self._root.path_of(version.uri), relative_name(name, sources[version.id])
+            if top is not None and await paths.scope.allows(top, write=True):
+                if bool(inner) == version.uri.endswith("/"):
+                    copies[join(top, inner)] = version
+            elif version.uri:
+                _LOG.warning("%s keeps its file %r, because %s is out of reach", version.name, name, version.uri)
         return copies
 
 
@@ -246,11 +257,16 @@ def copy_file(root: ArtifactRoot, origin: str, target: str) -> Content:
 
 async def _check_deletion(backend: Backend, txn: TransactionBuilder, path: FilePath) -> bool:
     """Return True if manifests have to follow the deletion of a path. Raises `WrongState` if they must not."""
-    holders = await read_holders(backend, txn, path)
-    await require_mutable(backend, txn, [holder.artifact for holder in holders])
-    return bool(holders)
+    return bool(await require_mutable(backend, txn, path, await find_references(backend, txn, path)))
 
 
-async def _follow_deletion(backend: Backend, path: FilePath, txn: TransactionBuilder) -> None:
-    for holder in await read_holders(backend, txn, path):
-        await follow_deletion(backend, txn, holder, path)
+async def _follow_deletion(backend: Backend, path: FilePath) -> None:
+    async def build(done: set[int], txn: TransactionBuilder) -> set[int] | None:
+        holders, followed = await read_batch(backend, txn, path, await find_references(backend, txn, path), done)
+        for holder in holders:
+            await follow_deletion(backend, txn, holder, path)
+        return followed
+
+    done: set[int] | None = set()
+    while done is not None:
+        done = await backend.db.transact("delete files", partial(build, done), reading=True)

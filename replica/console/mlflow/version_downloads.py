@@ -39,6 +39,10 @@ async def download_uri(trees: RunTrees, store: MlflowStore, request: VersionRequ
     if lists_files(version):
         await ProxyPaths(root, store, revision).scope.require(path)
         await asyncio.to_thread(require_complete, root, version)
+    elif owner := await ProxyPaths(root, store, revision).run_of(path):  # it has whatever its run has there
+        tree = await trees.read(store.metadata.backend, owner.run, owner.directory, revision)
+        if outside := [layer.uri for layer, stored in tree.logged_at(owner.name) if stored is None]:
+            raise _out_of_reach(version.name, outside[0], "outside this server's artifact root")
     return {"artifact_uri": await own_directory(trees, store, version, revision) or uri}
 
 
@@ -66,18 +70,22 @@ def _outside_uri(version: Artifact, uri: str) -> str:
         return uri
     is_file, local = not version.uri.endswith("/"), local_path(version.uri)
     if local is not None and not os.path.exists(local):
-        raise _out_of_reach(version, "which is neither in this server's artifact root nor on its machine")
+        raise _out_of_reach(
+            version.name, version.uri, "which is neither in this server's artifact root nor on its machine"
+        )
     if not is_file:
         return uri
     is_alone = getattr(parse_path(version.uri), "kind", "mlflow") != "mlflow"
     if not is_alone and (local is None or os.listdir(local.parent) != [local.name]):
-        raise _out_of_reach(version, "one file outside this server's artifact root, which this client cannot list")
+        raise _out_of_reach(
+            version.name, version.uri, "one file outside this server's artifact root, which this client cannot list"
+        )
     return version.uri.rpartition("/")[0]
 
 
-def _out_of_reach(version: Artifact, reason: str) -> MlflowError:
+def _out_of_reach(name: str | None, uri: str, reason: str) -> MlflowError:
     return not_found(
-        f"The files of {version.name} are at {version.uri}, {reason}. Download them with `synod md download` where "
+        f"The files of {name} are at {uri}, {reason}. Download them with `synod md download` where "
         "they are, or copy them into the root and run `synod md relocate`."
     )
 

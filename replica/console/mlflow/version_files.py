@@ -188,6 +188,9 @@ class _SourceFiles:
         group = parse_path(f"/{top}")
         if group is None or group.kind == "legacy" or any(join(top, name) != path for name, (path, _) in files.items()):
             return None
+        is_logged_file = "" in files and group.kind == "upload"
+        if is_logged_file and len(await asyncio.to_thread(self._root.entries, top.rpartition("/")[0])) > 1:
+            return None  # MLflow's client would download all of the directory that it was logged with
         sizes = await asyncio.to_thread(list_sizes, self._root, top)
         if missing := [path for name, (path, _) in files.items() if name not in sizes]:
             raise invalid(f"The file {self._root.uri_of(missing[0])} is missing. No version was created: log it again.")

@@ -6,6 +6,8 @@ Storage cannot take part in a transaction, so an upload takes three steps:
 2. It replaces the bytes, which the storage does atomically.
 3. It records the new digest and releases the lock.
 
+If many versions have the file, the first and the last step take several transactions, all under the lock.
+
 A console that dies in between leaves a file without a digest, which is served unverified until the next upload. That
 takes over a lock which has not been renewed for `LOCK_TIMEOUT_S` of its own clock.
 """
@@ -15,7 +17,7 @@ from __future__ import annotations
 import asyncio
 import random
 import secrets
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Final, NamedTuple
@@ -26,7 +28,7 @@ from msgspec.structs import replace
 from replica.client.errors import Overloaded, SynodError
 from replica.metadata.backend import Backend
 from replica.metadata.mlflow.files import read_upload, register_upload, write_upload
-from replica.metadata.mlflow.manifests import follow_upload, read_holders, require_mutable
+from replica.metadata.mlflow.manifests import find_references, follow_upload, read_batch, require_mutable
 from replica.metadata.model import FILE_TYPE, Artifact
 from replica.metadata.objects.file_registry import Content, Registration
 from replica.metadata.storage.codec import encode
@@ -60,7 +62,7 @@ class UploadTarget(NamedTuple):
 
 
 class _Locked(Exception):
-    """Another upload holds the lock. The arguments are its id and the count of its renewals."""
+    """Another upload holds the lock. The arguments, if known, are its id and the count of its renewals."""
 
 
 class FileLock:
@@ -83,8 +85,8 @@ class FileLock:
             if path := parse_path(target.uri):
                 await self._backend.files.require_available(txn, target.uri)
                 await read_upload(self._backend, txn, target.run, target.uri)
-                holders = await read_holders(self._backend, txn, path)
-                await require_mutable(self._backend, txn, [*(each.artifact for each in holders), *target.copies])
+                ids = await find_references(self._backend, txn, path)
+                await require_mutable(self._backend, txn, path, ids, target.copies)
             return target
 
         target = await self._db.transact(None, build, reading=True)
@@ -105,7 +107,9 @@ class FileLock:
             abandoned = seen if now() - seen_at >= LOCK_TIMEOUT_S else ()
             try:
                 build = partial(self._lock, abandoned=abandoned)
-                self.target, self._path = await self._db.transact(None, build, reading=True)
+                self.target, self._path, done = await self._db.transact(None, build, reading=True)
+                while self._path is not None and done is not None:
+                    done = await self._db.transact(None, partial(self._clear_batch, self._path, done), reading=True)
             except _Locked as locked:
                 if locked.args != seen:
                     seen, seen_at = locked.args, now()
@@ -118,26 +122,38 @@ class FileLock:
 
     async def _lock(
         self, txn: TransactionBuilder, abandoned: tuple[object, ...]
-    ) -> tuple[UploadTarget, FilePath | None]:
+    ) -> tuple[UploadTarget, FilePath | None, set[int] | None]:
         backend, target = self._backend, await self._choose(txn)
         txn.delete(backend.keys.unwritten)
         if (path := parse_path(target.uri)) is None or not path.inner:
-            return target, None
-        record, holders = await asyncio.gather(
-            read_upload(backend, txn, target.run, target.uri), read_holders(backend, txn, path)
+            return target, None, None
+        record, ids = await asyncio.gather(
+            read_upload(backend, txn, target.run, target.uri), find_references(backend, txn, path)
         )
-        await require_mutable(backend, txn, [*(each.artifact for each in holders), *target.copies])
+        holders = await require_mutable(backend, txn, path, ids, target.copies)
         is_known = bool(target.run or record or holders)
         if (registration := await register_upload(backend, txn, target.uri, is_known=is_known)) is None:
-            return target, None
+            return target, None, None
         if registration.lock and registration.writer != self._id and _state(registration) != abandoned:
             raise _Locked(*_state(registration))
         txn.put(backend.keys.registration(path), encode(replace(registration, content=None, writer=self._id, lock=1)))
         if record is not None and record.digest:
             await backend.writer.replace(txn, record, replace(record, digest=""))
+        return target, path, await self._clear_digests(txn, path, ids, ())
+
+    async def _clear_batch(self, path: FilePath, done: set[int], txn: TransactionBuilder) -> set[int] | None:
+        if (own := await self._read_own(txn, path)) is None:
+            raise _Locked
+        txn.put(self._backend.keys.registration(path), encode(replace(own, lock=own.lock + 1)))
+        return await self._clear_digests(txn, path, await find_references(self._backend, txn, path), done)
+
+    async def _clear_digests(
+        self, txn: TransactionBuilder, path: FilePath, ids: list[int], done: Collection[int]
+    ) -> set[int] | None:
+        holders, cleared = await read_batch(self._backend, txn, path, ids, done)
         for holder in holders:
-            await follow_upload(backend, txn, holder, path, None, is_stored=False)
-        return target, path
+            await follow_upload(self._backend, txn, holder, path, None, is_stored=False)
+        return cleared
 
     @asynccontextmanager
     async def renewed(self) -> AsyncIterator[None]:
@@ -184,12 +200,18 @@ class FileLock:
         backend, (uri, run, name, _) = self._backend, self.target
         key, digest = backend.keys.registration(path), content.digest if content else ""
 
-        async def build(txn: TransactionBuilder) -> bool:
+        async def build(done: set[int], txn: TransactionBuilder) -> set[int] | None:
             await backend.files.require_available(txn, uri)
             if await txn.get(key) is None:
                 raise Overloaded(f"{path.inner} was deleted while it was uploaded")  # clients repeat the upload on this
             if (own := await self._read_own(txn, path)) is None:
-                return False
+                raise _Locked
+            holders, recorded = await read_batch(backend, txn, path, await find_references(backend, txn, path), done)
+            for holder in holders:
+                await follow_upload(backend, txn, holder, path, content, is_stored=is_stored)
+            if recorded is not None:
+                txn.put(key, encode(replace(own, lock=own.lock and own.lock + 1)))
+                return recorded
             kept = content if content and len(content.packed) <= BLOCK_LIST_BYTES_MAX else None
             txn.put(key, encode(replace(own, content=kept, lock=0)))
             if is_stored and path.kind == "mlflow":
@@ -198,11 +220,15 @@ class FileLock:
                 await write_upload(backend, txn, run, name, uri=uri, digest=digest)
             elif (record := await read_upload(backend, txn, run, uri)) is not None and record.digest != digest:
                 await backend.writer.replace(txn, record, replace(record, digest=digest))
-            for holder in await read_holders(backend, txn, path):
-                await follow_upload(backend, txn, holder, path, content, is_stored=is_stored)
-            return True
+            return None
 
-        return await self._db.transact(action, build, prefetch=[key])
+        done: set[int] | None = set()
+        try:
+            while done is not None:
+                done = await self._db.transact(action, partial(build, done), prefetch=[key])
+        except _Locked:
+            return False
+        return True
 
     async def _read_own(self, txn: TransactionBuilder, path: FilePath) -> Registration | None:
         """Read the file's registration, if this upload was the last to lock it."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
@@ -35,6 +35,9 @@ from replica.metadata.storage.transaction import TransactionBuilder
 
 INLINE_BYTES_MAX: Final = 64 << 10
 """A larger manifest is stored with the files."""
+
+BATCH_HOLDERS_MAX: Final = 8
+"""The manifests that one transaction rewrites. That many objects of the largest size fit into it."""
 
 CHANGE_ACTION: Final = "change model files"
 """In the audit log: an upload or a deletion has changed the files of a version."""
@@ -70,24 +73,37 @@ async def model_type_number(backend: Backend, txn: TransactionBuilder) -> int | 
     return None if item is None else decode_type(item).number
 
 
-async def read_holders(backend: Backend, txn: TransactionBuilder, path: FilePath) -> list[Holder]:
-    """Read the artifacts that a change at or below a path affects, except the artifact of one upload by MLflow.
-
-    Raises `WrongState` if Synod has written the path for an artifact whose manifest cannot follow, such as a data set.
-    """
+async def find_references(backend: Backend, txn: TransactionBuilder, path: FilePath) -> list[int]:
+    """Return the ids of the artifacts that may be holders of a path, and require that there is no other at commit."""
     prefix = backend.keys.references_of(path.group)
     if path.kind == "mlflow":
         if (number := await model_type_number(backend, txn)) is None:
             return []
         prefix = type_prefix(prefix, number)
     references = await txn.get_prefix(prefix) if path.kind != "legacy" else []
-    ids = [
+    return [
         trailing_id(ref.key) for ref in references if path.kind == "upload" or overlap(ref.value.decode(), path.inner)
     ]
-    await txn.prefetch(map(backend.keys.object, ids))
+
+
+async def read_batch(
+    backend: Backend, txn: TransactionBuilder, path: FilePath, ids: Sequence[int], done: Collection[int] = ()
+) -> tuple[list[Holder], set[int] | None]:
+    """Read for update the next holders among the ids that are not ``done``.
+
+    Also returns what is done once the transaction has committed, or None if it is the last.
+    """
+    remaining = [identity for identity in ids if identity not in done]
+    batch = remaining[:BATCH_HOLDERS_MAX]
+    await txn.prefetch(map(backend.keys.object, batch))
+    holders = _to_holders([await backend.assets.read_artifact(txn, identity) for identity in batch], path)
+    return holders, {*done, *batch} if len(batch) < len(remaining) else None
+
+
+def _to_holders(artifacts: Iterable[Artifact], path: FilePath) -> list[Holder]:
+    """Return the artifacts that a change at or below a path affects, except the artifact of one upload by MLflow."""
     holders = []
-    for identity in ids:
-        artifact = await backend.assets.read_artifact(txn, identity)
+    for artifact in artifacts:
         if (own := path_of(artifact)) is None or own.directory != path.directory:
             continue
         holder = Holder(artifact, own._replace(root=path.root))
@@ -110,13 +126,23 @@ def _can_follow(artifact: Artifact, path: FilePath) -> bool:
     return is_logged or (artifact.type == MODEL_TYPE and DETAILS_PROPERTY in artifact.custom)
 
 
-async def require_mutable(backend: Backend, txn: TransactionBuilder, artifacts: Iterable[Artifact]) -> None:
-    """Raise `WrongState` if one of the artifacts is a version, and the store protects versions."""
-    if (names := [each.name or "" for each in artifacts if each.asset]) and await txn.get(backend.keys.protection):
+async def require_mutable(
+    backend: Backend, txn: TransactionBuilder, path: FilePath, ids: Sequence[int], copies: Sequence[Artifact] = ()
+) -> list[Holder]:
+    """Return the holders of a path among the ids, if they and the versions that keep a copy of it may change.
+
+    Raises:
+        WrongState: the store protects versions, or Synod has written the path for an artifact whose manifest cannot
+            follow, such as a data set.
+    """
+    holders = _to_holders(await backend.assets.artifacts(ids, txn.revision), path) if ids else []
+    names = [each.name or "" for each in (*(holder.artifact for holder in holders), *copies) if each.asset]
+    if names and await txn.get(backend.keys.protection):
         raise WrongState(
             f"this would change the files of {', '.join(names[:5])}, and the store protects its versions. "
             "Nothing was changed: upload to another path, and register that as a new version"
         )
+    return holders
 
 
 def read_files(artifact: Artifact, path: FilePath) -> tuple[File, ...]:
@@ -174,7 +200,8 @@ async def follow_upload(
     """Set the entry of the file at a path. Unless the file ``is_stored``, it only changes one that exists."""
     artifact, own = holder
     directory = _directory_of(own, is_directory=holder.is_directory)
-    if path.inner == directory or not is_within(path.inner, directory):
+    is_below_file = not holder.is_directory and path.inner.startswith(f"{own.inner}/")
+    if path.inner == directory or not is_within(path.inner, directory) or is_below_file:
         return
     name, files = relative_name(path.inner, directory), await _read_entries(holder)
     if MANIFEST in artifact.custom and (is_stored or name in files):

@@ -4,7 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+import msgspec
+
+from replica.atomic_files import TEMPORARY_PREFIX
+from replica.client import KeyValue
+from replica.metadata.assets.file_tree import overlap
 from replica.metadata.backend import BackendOwner
+from replica.metadata.objects.file_registry import Release
 from replica.metadata.space.garbage import FileGroup
 from replica.metadata.storage.file_paths import PARENTS, enclosing_paths, parse_path
 
@@ -15,7 +21,9 @@ async def read_deleted(metadata: BackendOwner, uri: str, revision: int) -> Calla
     if path is None:
         return lambda _: False
     registered, released, referenced = keys.file_records_of(path.group)
-    if not (releases := await db.read_prefix(released, revision)):
+    releases = await db.read_prefix(released, revision)
+    # The rest reads a record for each file of the group, which is too much for each file of a download.
+    if not any(_may_hide(item, path.inner) for item in releases):
         return lambda _: False
     prefixes = [registered, referenced, keys.references_of(PARENTS)]
     registrations, references, parents = await db.fetch_prefixes(prefixes, revision)
@@ -25,3 +33,9 @@ async def read_deleted(metadata: BackendOwner, uri: str, revision: int) -> Calla
     garbage = (entry for entry in group.garbage() if not entry.lies_below(directories))
     deleted = {entry.path.inner for entry in garbage if entry.indexed and not entry.unregistered}
     return lambda name: not deleted.isdisjoint(enclosing_paths(f"{path.inner}/{name}".strip("/")))
+
+
+def _may_hide(release: KeyValue, inner: str) -> bool:
+    """Return True if a release covers a path or something below it, other than a manifest, which is never listed."""
+    path = parse_path(msgspec.msgpack.decode(release.value, type=Release).uri)
+    return path is not None and overlap(path.inner, inner) and f"/{TEMPORARY_PREFIX}" not in f"/{path.inner}"

@@ -453,3 +453,67 @@ async def test_a_large_upload_is_verified_block_by_block(site, monkeypatch, has_
     (file,) = Manifest.of_property((await site.md.resolve(version)).custom[MANIFEST], "").files
     assert [block.size for block in file.blocks] == [1 << 20, 1 << 20, 5]
     assert await site.version(version) == {"w": content}
+
+
+@pytest.mark.parametrize("count", [3, pytest.param(260, marks=pytest.mark.slow)])
+@kinds("uploaded", "uploaded to a training", "logged")
+async def test_any_number_of_versions_follow_their_source(site, monkeypatch, kind, count):
+    if count < manifests.BATCH_HOLDERS_MAX:
+        monkeypatch.setattr(manifests, "BATCH_HOLDERS_MAX", 1)
+    run = await run_with_model(site, kind)
+    versions = [await site.register(run, "model") for _ in range(count)]
+    replace, digests = uploads.Upload._replace, []
+
+    async def observe(self, *arguments):
+        digests.append({(await site.md.resolve(version)).digest for version in versions})
+        await replace(self, *arguments)
+
+    monkeypatch.setattr(uploads.Upload, "_replace", observe)
+    await site.put(run, "model/MLmodel", b"patched")
+    assert digests[-1] == {""}
+    await site.file("DELETE", f"{await site.download_uri(versions[0])}/data")
+    assert len({(await site.md.resolve(version)).digest for version in versions}) == 1
+    assert await site.version(versions[-1]) == {"MLmodel": b"patched"}
+
+
+async def test_a_version_of_one_file_of_a_logged_directory_has_no_other(site):
+    run = await site.log(None, "out", {"best.pt": b"best", "last.pt": b"last"})
+    version, whole = await site.register(run, "out/best.pt"), await site.register(run, "out")
+    await site.put(run, "out/notes", b"n")
+    assert await site.version(version) == b"best"
+    await site.put(run, "out/best.pt", b"patched")
+    assert await site.version(version) == (await site.version(whole))["best.pt"] == b"patched"
+
+
+async def test_a_version_of_one_file_ignores_a_directory_that_takes_its_place(site):
+    run = await site.new_run()
+    await site.put(run, "net", b"weights")
+    version = await site.register(run, "net")
+    await site.file("DELETE", await site.uri(run, "net"))
+    await site.put(run, "net/other", b"o")
+    assert not (await site.md.resolve(version)).digest
+
+
+async def test_a_hidden_file_is_still_downloaded_by_its_name(site):
+    run = await site.log(None, "a/b", b"below")
+    await site.log(run, "a", b"file")
+    assert await site.native(run, "a/b") == b"below"
+
+
+async def test_a_version_of_0_4_0_that_lies_partly_outside_the_root_says_so(site, tmp_path, monkeypatch):
+    monkeypatch.setenv("SYNOD_ARTIFACTS", str(laptop := tmp_path / "laptop"))
+    run_id = (await site.md.get(await run_with_model(site, "mixed"))).mlflow_id
+    await site.call("POST", "registered-models/create", name="net")
+    await site.mlflow.registry.versions.create("net", f"runs:/{run_id}/model", run_id=run_id)
+    with pytest.raises(Refused, match=f"404 .*{laptop}"):
+        await site.download_uri("net@1")
+
+
+async def test_a_download_does_not_read_the_records_of_all_files(site, monkeypatch):
+    monkeypatch.setattr(manifests, "INLINE_BYTES_MAX", 100)
+    run = await run_with_model(site, "uploaded")
+    await site.put(run, "deleted", b"d")
+    await site.md.delete((await site.md.files(run))["deleted"], remove_files=False)
+    uri = await site.download_uri(await site.register(run, "model"))
+    monkeypatch.delattr("replica.metadata.space.released.FileGroup")
+    assert await site.proxied(uri) == MODEL
