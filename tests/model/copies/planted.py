@@ -25,7 +25,7 @@ PLANTED = {
     ),
     "discarded-points": PlantedBug(
         PointLoader, "compare_attempts", _overlook_resumes,
-        "record_run log resume export_all restore", r"or discarded ones",
+        "train resume export_all restore", r"or discarded ones",
     ),
     "moved-runs": PlantedBug(
         EdgeLoader, "_is_moved", _overlook_moves,
