@@ -24,6 +24,7 @@ from replica.datasets.content.manifest import MANIFEST, File
 from replica.metadata.assets.file_tree import LOWEST, Layer, PlacedFile, merge_layers
 from replica.metadata.assets.stored_files import map_in_threads
 from replica.metadata.mlflow.errors import invalid
+from replica.metadata.mlflow.files import require_write_access
 from replica.metadata.mlflow.manifests import (
     complete_manifest,
     read_files,
@@ -36,7 +37,7 @@ from replica.metadata.mlflow.models.versions import SOURCE_ROLE, VersionFiles
 from replica.metadata.mlflow.store import MlflowStore
 from replica.metadata.objects.file_registry import Registration, lists_files
 from replica.metadata.space.released import read_deleted
-from replica.metadata.storage.file_paths import parse_path, upload_directory
+from replica.metadata.storage.file_paths import confined_directory, parse_path, upload_directory
 from replica.metadata.storage.keys import LAYOUT_3
 from replica.metadata.storage.transaction import TransactionBuilder
 
@@ -92,6 +93,8 @@ class _SourceFiles:
         if not source.files or parse_path(f"/{path}") is None or self._backend.db.layout < LAYOUT_3:
             return VersionFiles(source.files)  # no upload could find the version, to keep its manifest current
         paths = ProxyPaths(self._root, self._store, txn.revision)
+        if not await paths.scope.allows(confined_directory(self._backend.keys.prefix.decode()), write=True):
+            await require_write_access(self._store.metadata)  # a copy or a manifest is stored before the commit
         owner = await paths.run_of(path)
         if owner is None and not await paths.scope.allows(path):
             return VersionFiles(source.files)

@@ -9,6 +9,7 @@ from replica.passwords import password_token
 from tests.integration.access.support import add_user, authorization, console_client
 from tests.support.file_site import FileSite, Refused
 from tests.support.nodes import nodes
+from tests.support.space import contents
 from tests.unit.metadata.transfer.mlflow_sources import CHILD, MODEL, MORE, bring, database
 
 
@@ -72,3 +73,14 @@ async def test_a_team_reads_what_was_imported_for_it(team, tmp_path, monkeypatch
     revision = await team.md.revision()
     await bring(store, place, copy_artifacts=True)
     assert (await team.md.resolve("iris-model@next")).revision <= revision
+
+
+async def test_a_reader_cannot_make_the_console_copy_files(team):
+    run = await team.log(None, "model/weights", b"native")
+    await team.put(run, "model/MLmodel", b"uploaded")
+    await team.call("POST", "registered-models/create", name="net")
+    await add_user(team.md.store.auth, "bob", "read", "a/")
+    team.http.headers.update(authorization(password_token("bob", "secret")))
+    with pytest.raises(Refused, match="403"):
+        await team.register(run, "model")
+    assert sorted(contents(team.root)) == [b"native", b"uploaded"]
