@@ -5,7 +5,7 @@ from unittest import mock
 
 import replica.client
 from replica.metadata.backend import Backend
-from replica.metadata.tracking import connections, flusher
+from replica.metadata.tracking import connections, owner
 
 NEVER_S = 86_400.0
 
@@ -27,7 +27,7 @@ def merge_points(md, prefix):
 
 def without_background_uploads():
     """Return a context in which a training uploads only when it flushes, so that a crash leaves a known backlog."""
-    return mock.patch.object(flusher, "UPLOAD_EVERY_S", NEVER_S)
+    return mock.patch.object(owner, "UPLOAD_EVERY_S", NEVER_S)
 
 
 @contextlib.contextmanager

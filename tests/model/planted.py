@@ -6,7 +6,6 @@ from unittest import mock
 
 from msgspec.structs import replace
 
-from replica.console.mlflow.run_paths import ProxyPaths
 from replica.metadata.assets.aliases import AliasStore
 from replica.metadata.metrics.truncation import PointTruncator
 from replica.metadata.mlflow.ended_runs import EndedRuns
@@ -55,10 +54,6 @@ def _keep_outdated_runs(original, self, _objects, owners):
     return original(self, set(), owners)
 
 
-async def _store_at_the_artifact_uri(_original, _self, _owner, path):
-    return path
-
-
 PLANTED = {
     "truncation": PlantedBug(
         PointTruncator, "truncate", _keep_the_first_repeated_step,
@@ -79,10 +74,6 @@ PLANTED = {
     "collection": PlantedBug(
         FileGroup, "garbage", _overlook_references,
         "train register_upload copy_version delete_version delete_run gc", r"is gone|subject: +\('(file|content)'",
-    ),
-    "reused-key": PlantedBug(
-        ProxyPaths, "stored_path", _store_at_the_artifact_uri,
-        "train register_upload set_alias delete_run", r"the bytes of another upload",
     ),
     "search-cache": PlantedBug(
         EndedRuns, "invalidate", _keep_outdated_runs,

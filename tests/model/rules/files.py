@@ -3,7 +3,8 @@
 import hashlib
 
 from tests.model import attempts
-from tests.model.records import File, RegisteredModel
+from tests.model.records import COMPLETE, PURGED, File, RegisteredModel
+from tests.model.rules import trainings
 from tests.model.rules.declaration import FILE_NAME, FLAG, MODEL_NAME, RUN, Pick, one_of, rule
 from tests.model.rules.registry import create_version
 from tests.model.rules.runs import artifact_uri
@@ -12,6 +13,13 @@ from tests.model.world import accepted_if
 
 RANKS = one_of(1, 1, 3)
 SOURCE = Pick(lambda model: [each.source for each in model.versions if each.source and each.source[0] in model.runs])
+SPARED = Pick(
+    lambda model: [
+        each
+        for each in model.versions
+        if each.source and each.state != PURGED and each.source[0].key and each.source[0] not in model.runs
+    ]
+)
 
 
 def _upload(world, via, run, name, ranks=1):
@@ -87,6 +95,18 @@ def register_logged_file(world, *, name, attempt, logged, by_run):
         _upload(world, "PUT artifacts/{path}", run, f"{directory}/MLmodel")
     _register(world, registered, run, directory, by_run=by_run)
     return True
+
+
+@rule("synod.start_run", weight=2, version=SPARED)
+def reuse_key(world, *, version):
+    """Start the job of a deleted run again, and upload to the path from which a version of that run was registered."""
+    (experiment, key), directory = version.source[0].key, version.source[1]
+    job = {"host": "host-a", "name": "baseline", "experiment": experiment, "key": key, "step": None, "reopen": True}
+    trainings.train.function(world, work=[], end=COMPLETE, **job)
+    world.learn_ids()
+    for run in world.model.runs:
+        if run.key == (experiment, key) and not world.model.versions_from(run, f"{directory}/weights"):
+            _upload(world, "PUT artifacts/{path}", run, f"{directory}/weights")
 
 
 def _ensure_model(world, name):
