@@ -40,6 +40,10 @@ class Occupants:
             elif artifact.type == FILE_TYPE and artifact.digest:
                 self._digests[path] = artifact.digest
 
+    def __contains__(self, path: str) -> bool:
+        """Return True if an artifact has a file at a path."""
+        return path in self._digests
+
     def extended_by(self, path: str) -> str | None:
         """Return the label of an artifact whose directory would gain a file that its manifest lacks."""
         if path in self._digests:

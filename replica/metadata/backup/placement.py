@@ -76,6 +76,8 @@ class FilePlacement:
         """By path in the root."""
         self.registrations: dict[str, Mapping[str, Any]] = {}
         """The properties of each new URI."""
+        self.manifests: set[str] = set()
+        """Those that are manifests in MLflow's directories, which only the references of versions keep."""
         self.conflicts: list[str] = []
         self.withheld: dict[str, str] = {}
         """The conflict for each path at which a file would change an artifact here, unless it is restored elsewhere."""
@@ -97,7 +99,7 @@ class FilePlacement:
             self._run_names[mlflow_run_id(run)] = self._private_names[run.id]
 
     async def place(self, record: ObjectRecord, uid: str, here: AnyObject | None) -> None:
-        """Decide where an object's files go. Call it for the runs first."""
+        """Decide where an object's files go. Call it for the runs first, and for the versions last."""
         if (entry := self._catalog.get(record.id)) is None:
             return
         keeps_directory = ARTIFACT_URI in record.custom or is_external_run_id(record.external_id or "")
@@ -118,7 +120,7 @@ class FilePlacement:
         # In MLflow's directories, only the owner registers a file: one without an artifact would look like garbage.
         registers = here is None and (is_immutable or record.type in {FILE_TYPE, LOGGED_MODEL_TYPE})
         for target, file in _targets(path, entry):
-            if occupants and not file.is_manifest and (other := occupants.extended_by(target)):
+            if occupants is not None and not file.is_manifest and (other := occupants.extended_by(target)):
                 uri = uri_in(self._root, target)
                 self.withheld[target] = f"{label_of(record)}: {uri} is not restored, since it would change {other}"
                 continue
@@ -126,19 +128,25 @@ class FilePlacement:
             may_replace = is_known and (is_immutable or (here is not None and record.type == FILE_TYPE))
             if may_replace or target not in self.copies:
                 self.copies[target] = Copy(file, label_of(record), may_replace)
+            if file.is_manifest and here is None and not is_immutable:
+                self.registrations[uri_in(self._root, target)] = {}
+                self.manifests.add(uri_in(self._root, target))
             if registers and not has_manifest:
                 self.registrations.setdefault(uri_in(self._root, target), {})
         if registers and has_manifest:
             self.registrations[uri_in(self._root, path) + "/" * record.uri.endswith("/")] = record.custom
 
     async def _free_path(self, record: ObjectRecord, uid: str, entry: CatalogEntry) -> str:
-        """Return the usual path of a new object, or one of its own if the artifacts here have other files there."""
+        """Return the usual path of a new object, or one of its own if it cannot share the files there."""
         path = await self._new_path(record, uid, entry)
         group = parse_path(f"/{path}")
         if group is None or not entry.files or not (MANIFEST in record.custom or record.type == FILE_TYPE):
             return path
         digests = {target: file.digest for target, file in _targets(path, entry) if not file.is_manifest}
-        if (await self._occupancy.read(path)).agree_with(path, digests):
+        occupants = await self._occupancy.read(path)
+        # In MLflow's directories, garbage collection would never remove the files that only a version has brought.
+        lacks_owner = group.kind == "mlflow" and any(not (each in self.copies or each in occupants) for each in digests)
+        if occupants.agree_with(path, digests) and not (record.asset and lacks_owner):
             return path
         for target in digests if record.type == FILE_TYPE else ():
             self.withheld.pop(target, None)

@@ -20,7 +20,10 @@ from replica.metadata.backup.placement import FilePlacement
 from replica.metadata.backup.repository import BackupError, CatalogEntry, Repository, Snapshot, copy_file, has_content
 from replica.metadata.batching import batched, map_concurrently
 from replica.metadata.identifiers import is_external_run_id
-from replica.metadata.model import AnyObject
+from replica.metadata.model import AnyObject, now_ms
+from replica.metadata.objects.file_registry import Release
+from replica.metadata.storage.codec import encode
+from replica.metadata.storage.file_paths import parse_path
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.traces.store import TraceStore
@@ -126,8 +129,9 @@ class SnapshotRestorer:
 
         for run in (record for record in source.read(ObjectRecord) if record.kind == "execution"):
             placement.name_directories(run, uid_of(source, run), keeps_run_id=_keeps_run_id(run, plan))
-        for kind in ("execution", "artifact"):
-            owners = (record for record in planner.selected() if record.kind == kind and record.id in self._catalog)
+        for phase in (("execution", False), ("artifact", False), ("artifact", True)):
+            selected = (record for record in planner.selected() if (record.kind, bool(record.asset)) == phase)
+            owners = (record for record in selected if record.id in self._catalog)
             for batch in batched(owners, BATCH_OBJECTS):
                 ids = [plan.decisions[record.id].id for record in batch]
                 existing = await metadata.objects_at(filter(None, ids), await metadata.revision())
@@ -164,6 +168,8 @@ class SnapshotRestorer:
     async def _register(self, placement: FilePlacement, uris: Sequence[str], txn: TransactionBuilder) -> None:
         for uri in uris:
             await self._metadata.backend.files.register(txn, uri, placement.registrations[uri])
+            if uri in placement.manifests and (path := parse_path(uri)):
+                txn.put(self._metadata.keys.release(path), encode(Release(uri, now_ms())))
 
 
 def _keeps_run_id(run: ObjectRecord, plan: ImportPlan) -> bool:

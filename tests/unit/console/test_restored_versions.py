@@ -8,8 +8,11 @@ from replica.client import connect_async
 from replica.metadata import AsyncMetadata
 from replica.metadata.backup.api import backup, restore
 from replica.metadata.check import check
+from replica.metadata.lifecycle.attempts import KEY_TAG
+from replica.metadata.mlflow import manifests
 from tests.support.file_site import FileSite
 from tests.support.mlflow_routes import api_client
+from tests.support.space import contents
 
 from .test_file_layer import MODEL, kinds, run_with_model, site, source_in  # noqa: F401
 
@@ -77,3 +80,42 @@ async def test_a_store_that_does_not_protect_versions_as_the_source_did_is_repor
     await site.md.protect_versions(False)
     assert "synod md protect" in (await restore_into(site, tmp_path)).imported.conflicts[0]
     assert not await site.md.protect_versions(None)
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize("kind", ["uploaded", "logged in a parent", "mixed", "uploaded to a training"])
+@pytest.mark.parametrize("selection", [{}, {"models": "net"}])
+async def test_a_large_manifest_is_restored_and_later_collected(site, tmp_path, monkeypatch, kind, selection):
+    monkeypatch.setattr(manifests, "INLINE_BYTES_MAX", 100)
+    await site.register(await run_with_model(site, kind), source_in(kind))
+    await backup(site.md, tmp_path / "backup")
+    async with team_site(tmp_path) as team:
+        await restore_into(team, tmp_path, **selection)
+        assert await team.version("net@1") == MODEL
+        for run in [] if selection else await team.md.find("synod.run"):
+            await team.mlflow.runs.delete(run.id)
+        await team.md.gc(grace_s=0, artifacts=team.root)
+        assert await team.version("net@1") == MODEL
+        await team.call("DELETE", "registered-models/delete", name="net")
+        await team.md.gc(grace_s=0, artifacts=team.root)
+        assert contents(team.root) == []
+
+
+@pytest.mark.heavy
+async def test_a_run_comes_back_beside_the_one_that_has_its_key_now(site, tmp_path):
+    async def train(weights):
+        run = await site.md.put_execution("synod.run", external_id="a" * 32)
+        await site.md.tag(run.id, {KEY_TAG: "job"})
+        await site.put(run.id, "model/weights", weights)
+        return run.id, await site.register(run.id, "model")
+
+    await site.md.delete(await site.log(None, "notes", b"n"))  # defines the type
+    first, _ = await train(b"first")
+    await backup(site.md, tmp_path / "backup")
+    await site.mlflow.runs.delete(first)
+    await site.md.gc(grace_s=0)
+    second, version = await train(b"other")
+    await restore_into(site, tmp_path, runs=first)
+    (restored,) = (run.id for run in await site.md.find("synod.run") if run.id != second)
+    assert [await site.tree(run, "model/weights") for run in (restored, second)] == [b"first", b"other"]
+    assert [await site.version(name) for name in ("net@1", version)] == [{"weights": b"first"}, {"weights": b"other"}]
