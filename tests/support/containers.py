@@ -69,10 +69,10 @@ def build(scratch: Path) -> str:
     return IMAGE
 
 
-def collect_wheels(wheels: Path) -> Path:
+def collect_wheels(wheels: Path, extra_names: str = EXTRAS) -> Path:
     """Fill a directory with wheels of everything that the image installs, except Synod."""
     project = tomllib.loads((PROJECT / "pyproject.toml").read_text())["project"]
-    extras = [requirement for name in EXTRAS.split(",") for requirement in project["optional-dependencies"][name]]
+    extras = [requirement for name in extra_names.split(",") for requirement in project["optional-dependencies"][name]]
     download = [sys.executable, "-m", "pip", "download", "--quiet", "--disable-pip-version-check", f"--dest={wheels}"]
     # The image has no compiler, so a dependency without a wheel must fail here too.
     download += [f"--python-version={PYTHON}", "--only-binary=:all:"]

@@ -8,14 +8,13 @@ import re
 import subprocess
 import tomllib
 
-import click
 import pytest
 import yaml
 from cryptography import x509
 
-from replica.cli import main
 from replica.node.config import load_config
 from tests.integration.deploy.test_kubernetes_manifests import NAMESPACE, restricted_namespace
+from tests.support.commands import parse_command
 from tests.support.containers import PROJECT
 from tests.support.docs import DOCS
 from tests.support.helm import CHART, Shell, needs_helm
@@ -84,10 +83,7 @@ def test_the_resources_are_those_of_the_sizing_page():
 def test_the_commands_accept_their_arguments(settings):
     rendered = render(GIVEN, settings)
     for name in ("Deployment/synod-console", "CronJob/synod-backup", "CronJob/synod-rehearsal", "CronJob/synod-gc"):
-        command, arguments = main, list(pod_of(rendered[name])["containers"][0]["args"])
-        while isinstance(command, click.Group):
-            command = command.get_command(click.Context(command), arguments.pop(0))
-        command.make_context(name, arguments)
+        parse_command(pod_of(rendered[name])["containers"][0]["args"])
 
 
 def test_a_replica_starts_with_tls_and_a_token_file_or_not_at_all(tmp_path):

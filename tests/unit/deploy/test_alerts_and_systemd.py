@@ -19,6 +19,7 @@ from replica.node import errors
 from replica.node.config import load_config
 from replica.node.telemetry.health_state import Check
 from tests.integration.node.test_metrics import documented
+from tests.support.commands import parse_command
 
 DEPLOY = Path(__file__).parents[3] / "deploy"
 ALERTS = DEPLOY / "observability" / "alerts.yaml"
@@ -73,6 +74,15 @@ def test_systemd_accepts_the_unit() -> None:
         pytest.skip("no systemd here")
     done = subprocess.run([analyze, "verify", *UNIT.parent.glob("synod*")], capture_output=True, text=True, check=False)
     assert (done.returncode, done.stderr) == (0, "")
+
+
+@pytest.mark.parametrize("name", ["console", "gc"])
+def test_a_units_command_accepts_its_arguments_and_the_suggested_ones(name: str) -> None:
+    unit = (UNIT.parent / f"synod-{name}.service").read_text().replace("\\\n", "")
+    variable, suggested = re.findall(r"#(\w+_OPTIONS)=(.+)", (UNIT.parent / f"{name}.env").read_text())[0]
+    (line,) = re.findall(r"ExecStart=/usr/bin/env synod (.+)", unit)
+    assert line.endswith(f"${variable}")
+    parse_command(line.replace(f"${variable}", suggested).split())
 
 
 def service() -> configparser.SectionProxy:
