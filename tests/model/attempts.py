@@ -8,7 +8,7 @@ A record is one of ``("point", name, step, value)``, ``("param", name, value)``,
 import math
 
 from tests.model.promotions import record_moves
-from tests.model.records import COMPLETE, FAILED, RUNNING, File, set_tag
+from tests.model.records import COMPLETE, FAILED, PURGED, RUNNING, File, set_tag
 
 
 def find_keyed_run(model, attempt):
@@ -112,7 +112,9 @@ def _backfill(model, attempt):
     stored_steps = {(name, step) for name, step, _ in run.points}
     taken = {"param": set(run.params), "tag": set(run.tags)}
     outputs = {file.name for file in run.files if file.order[0] > attempt.started} | {
-        each.model.name for each in run.versions if each.order[0] > attempt.started and not each.model.deleted
+        each.model.name
+        for each in run.versions
+        if each.order[0] > attempt.started and each.state != PURGED and not each.model.deleted
     }
     while attempt.unsent:
         match attempt.unsent[0]:

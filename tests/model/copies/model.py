@@ -64,14 +64,23 @@ def select(source, runs=(), experiments=(), models=()):
     }
 
 
-def check_restore(before, source, selected, after, *, is_complete):
-    """Compare what a store holds after a restore with what it held and what it was given. Fills in what is hidden."""
+def check_restore(before, source, selected, after, untimed, *, is_complete):
+    """Compare what a store holds after a restore with what it held and what it was given. Fills in what is hidden.
+
+    ``untimed`` has the points without a time, which no store can order against those of another.
+    """
     for what in ("runs", "versions"):
         old, given, new = ({*getattr(state, what)} for state in (before, source, after))
         _check_between(what, old, old | (given & selected), new, is_complete=is_complete)
     for token, run in after.runs.items():
         given = source.runs[token] if token in selected else None
-        _check_run(token, before.runs.get(token), given, run, is_complete=is_complete)
+        _check_run(token, before.runs.get(token), given, run, untimed, is_complete=is_complete)
+        own = before.runs[token].experiments if token in before.runs else set()
+        offered = source.runs[token].experiments if token in source.runs else set()
+        # A run that an interrupted restore has left without an experiment also joins one that is restored later.
+        _check_between(
+            f"experiments of run {token}", own, own or offered, run.experiments, is_complete=is_complete and bool(given)
+        )
     for token in after.versions:
         _check_version(token, before, source, selected, after, is_complete=is_complete)
     live = {*after.live_versions()} & selected
@@ -90,14 +99,10 @@ def _check_between(what, least, most, found, *, is_complete):
     assert found >= (most if is_complete else least), f"{what}: {(most if is_complete else least) - found} are missing"
 
 
-def _check_run(token, before, given, after, *, is_complete):
+def _check_run(token, before, given, after, untimed, *, is_complete):
     old = before or Run(given.name, set())
     given = given or Run("", set(), resumes=old.resumes | old.possible_resumes)
     assert after.name.partition("~")[0] == old.name.partition("~")[0], f"run {token} is called {after.name}"
-    experiments = old.experiments or given.experiments
-    _check_between(
-        f"experiments of run {token}", old.experiments, experiments, after.experiments, is_complete=is_complete
-    )
 
     def cut(ours, theirs):
         return min((step for resume, step in ours.items() if resume not in theirs), default=float("inf"))
@@ -107,10 +112,11 @@ def _check_run(token, before, given, after, *, is_complete):
     only_here = {point: step for point, step in old.points.items() if point not in given.points}
     allowed, required = {*old.points.items()}, {*old.points.items()}
     for point, step in given.points.items():
-        later = [other for token, other in only_here.items() if token > point]
+        later = [other for token, other in only_here.items() if token > point and not {token, point} & untimed]
+        possibly_later = [other for token, other in only_here.items() if token > point or {token, point} & untimed]
         if step < certain_cut and step not in later:
             allowed.add((point, step))
-        if is_complete and step < possible_cut and all(step < other for other in later):
+        if is_complete and step < possible_cut and all(step < other for other in possibly_later):
             required.add((point, step))
     found = {*after.points.items()}
     assert found <= allowed, f"run {token} has the points {found - allowed} of another run, or discarded ones"

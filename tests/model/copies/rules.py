@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from replica.backup.offline import back_up_directory
 from replica.backup.restore import restore_replica
 from replica.metadata.lifecycle import editing
+from replica.metadata.model import now_ms
 from replica.metadata.storage.codec import decode_object
 from replica.metadata.transfer import TransferFileError, export, import_records, read_lines, write_lines
 from replica.node.embedded import embedded_config
@@ -117,10 +118,15 @@ def record_run(world, *, site, name, experiment, key):
     site.state.runs[token], site.ids[token] = Run(name, {experiment}), site.call(record)
 
 
-@rule(weight=2, site=WITH_RUN, run=POSITION, steps=STEPS)
-def log(world, *, site, run, steps):
+@rule(weight=2, site=WITH_RUN, run=POSITION, steps=STEPS, is_timed=FLAG)
+def log(world, *, site, run, steps, is_timed=False):
     token = _at(site.state.runs, run)
-    site.md.log_metrics(site.ids[token], {"loss": _new_points(world, site.state.runs[token], steps)})
+    points = _new_points(world, site.state.runs[token], steps)
+    if is_timed:
+        points = [(*point, now_ms()) for point in points]
+    else:
+        world.untimed |= {int(value) for _, value in points}
+    site.md.log_metrics(site.ids[token], {"loss": points})
 
 
 @rule(weight=2, site=WITH_RUN, run=POSITION, step=STEP, more=st.integers(0, 2))
@@ -287,7 +293,7 @@ def _restore(world, site, source, selected, writes, **options):
     with interrupted(writes) as outcome:
         report = _add(world, site, source, **options)
     before, site.state = site.state, site.observe(world.tokens)
-    check_restore(before, source.state, selected, site.state, is_complete=outcome.is_complete)
+    check_restore(before, source.state, selected, site.state, world.untimed, is_complete=outcome.is_complete)
     return report
 
 
