@@ -10,9 +10,11 @@ from __future__ import annotations
 import asyncio
 import copy
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from replica.client import KeyValue
+from replica.client.errors import Compacted
 from replica.console.artifacts.root import ArtifactRoot, Entry, check_path, join
 from replica.kv.operations import prefix_end
 from replica.metadata import Artifact
@@ -201,9 +203,10 @@ class RunTrees:
         """
         since = self._plain.get((backend.db.store.cluster, backend.keys.object(run)), 0)
         cursors = backend.keys.cursors_of(run)
-        return 0 < since <= revision and not await written_keys(
-            backend.db, (cursors, prefix_end(cursors)), since, revision
-        )
+        if 0 < since <= revision:
+            with suppress(Compacted):
+                return not await written_keys(backend.db, (cursors, prefix_end(cursors)), since, revision)
+        return False
 
 
 class _FileListing:
