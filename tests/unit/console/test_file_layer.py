@@ -73,6 +73,14 @@ async def test_the_last_file_of_a_name_wins_whichever_api_logged_it(site):
         assert await site.tree(run, "best.pt") == b"%d" % number
 
 
+async def test_a_file_is_downloaded_after_a_compaction_has_passed_the_cache(site):
+    run = await site.new_run()
+    for name in ("first", "second"):
+        await site.put(run, name, b"content")
+        await site.md.store.compact(await site.md.revision())
+        assert await site.tree(run, "first") == b"content"
+
+
 async def test_any_file_or_directory_is_downloaded_either_way(site):
     run = await site.new_run()
     await site.put(run, "model/replaced", b"upload")
