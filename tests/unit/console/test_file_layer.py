@@ -78,7 +78,7 @@ async def test_a_file_is_downloaded_after_a_compaction_has_passed_the_cache(site
     for name in ("first", "second"):
         await site.put(run, name, b"content")
         await site.md.store.compact(await site.md.revision())
-        assert (await site.file("GET", await site.uri(run, "first"))).content == b"content"
+        assert await site.file("GET", await site.uri(run, "first")) == b"content"
 
 
 async def test_any_file_or_directory_is_downloaded_either_way(site):
