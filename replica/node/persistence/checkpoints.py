@@ -93,6 +93,8 @@ class Checkpointer:
     def _due(self) -> None:
         self._timer = None
         engine = self._engine
+        if engine.started and engine.loop.halted:
+            return  # a task would outlive the replica
         fresh, self._seen = self._uncommitted - self._seen, self._uncommitted
         if (engine.loop.busy or fresh >= BUSY_OPERATIONS) and self._delays < CHECKPOINT_DELAYS_MAX:
             self._delays += 1
