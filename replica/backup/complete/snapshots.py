@@ -21,7 +21,7 @@ from replica.kv import artifact_roots
 from replica.kv.operations import KeyValue
 from replica.metadata.assets.stored_files import StorageOptions
 from replica.metadata.backup.repository import BackupError, CatalogEntry, Digest, Repository
-from replica.metadata.storage.file_paths import hash_path
+from replica.metadata.storage.file_paths import hash_path, to_location
 from replica.storage.data_directory import base_name
 from replica.storage.snapshots.backup import FRAME_KEYS_MAX, BackupFooter, BackupHeader, BackupWriter
 
@@ -118,7 +118,7 @@ class CompleteBackups:
         A schedule goes on after a disaster, so the newest may be of a cluster that came back empty.
         """
         if not (names := self.names()):
-            raise BackupError(f"there is no finished backup of `synod backup --all` at {self.location}")
+            raise BackupError(f"there is no finished backup of `synod backup --all` at {to_location(self.location)}")
         if name is not None:
             if name not in names:
                 raise BackupError(f"{self.location} has no snapshot {name!r}; the newest is {names[-1]}")

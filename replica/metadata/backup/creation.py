@@ -33,7 +33,7 @@ from replica.metadata.model import RUN_TYPE, Artifact
 from replica.metadata.storage.file_paths import hash_path, parse_path
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.traces.store import open_traces
-from replica.metadata.transfer.exporter import export_revision, origin_of
+from replica.metadata.transfer.exporter import export_revision
 from replica.metadata.transfer.files import write_lines
 
 ENTRY_FILES_MAX: Final = 1000
@@ -105,12 +105,14 @@ class SnapshotWriter:
             except (PermissionDenied, StorageFull):  # a file that is collected meanwhile is then reported as missing
                 revision = await metadata.revision()
             exported = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
-            report.revision, origin = revision, await origin_of(metadata, revision)
+            report.revision = revision
             traces = await open_traces(metadata.backend, self._roots[0], self._options)
             stream = export_revision(metadata, revision, traces=traces, on_problem=report.problems.append)
             report.records = await write_lines(stream, exported)
             owners, report.external = await read_owners(metadata, self._roots, revision)
             protection = await metadata.backend.db.get_key(metadata.keys.protection, revision)
+            exported.seek(0)
+            origin = msgspec.json.decode(exported.readline())["origin"]  # in the export's header
             exported.seek(0)
             records = await self._save_lines(exported)
             entries = await self._save_files(owners, progress)
