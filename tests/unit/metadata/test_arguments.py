@@ -275,7 +275,7 @@ USUAL = {
 METHODS = sorted(
     name
     for name, method in inspect.getmembers(Metadata, inspect.isfunction)
-    if not name.startswith("_") and name not in {"load", "watch", "watch_promotions"}
+    if not name.startswith("_") and name not in {"load", "watch", "watch_promotions", "backup", "restore"}
 )
 
 
