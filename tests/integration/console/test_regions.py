@@ -232,9 +232,9 @@ async def test_across_a_restore_at_the_same_addresses(deployment, tmp_path):
         format_data_directory(cluster.config(replica, bootstrap=True), backup=tmp_path / "backup")
     await deployment.start()
     # A console of the original cluster must not answer from what it has cached.
-    for call in (lambda: deployment.west.stage(model), lambda: deployment.west.set_stage(model, "new")):
-        with pytest.raises(AssertionError, match="restored"):
-            await call()
+    with pytest.raises(AssertionError, match="restored"):
+        await deployment.west.stage(model)
+    assert await deployment.west.stage(model) == "old"  # it has connected again
     await deployment.open_consoles()
     await deployment.await_follower_reads()
     assert await deployment.west.stage(model) == "old"
