@@ -2,6 +2,7 @@
 
 from datetime import UTC, datetime
 
+from replica.metadata.traces.files import TraceFiles
 from replica.metadata.traces.model import Trace
 
 V2, V3 = "/api/2.0/mlflow/", "/api/3.0/mlflow/"
@@ -47,6 +48,13 @@ def feedback(name="good", value=True, **fields):
     times = dict.fromkeys(("create_time", "last_update_time"), "2026-01-01T00:00:00Z")
     source = {"source_type": "HUMAN", "source_id": "ann"}
     return {"assessment_name": name, "feedback": {"value": value}, "source": source} | times | fields
+
+
+def count_file_reads(monkeypatch):
+    """Return a list that receives the path of each trace file that is looked for."""
+    paths, read = [], TraceFiles.read
+    monkeypatch.setattr(TraceFiles, "read", lambda files, path: paths.append(path) or read(files, path))
+    return paths
 
 
 class TraceClient:

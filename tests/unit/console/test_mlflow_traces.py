@@ -20,9 +20,10 @@ from replica.metadata.backup.api import backup, restore
 from replica.metadata.check import check
 from replica.metadata.errors import Referenced
 from replica.metadata.mlflow.errors import MlflowError
+from replica.metadata.mlflow.traces import conventions
 from replica.metadata.model import now_ms
-from replica.metadata.traces.model import TraceInfo, TraceRecord
-from replica.metadata.traces.records import TERMS_MAX, TraceTable
+from replica.metadata.traces.model import Span, TraceInfo, TraceRecord
+from replica.metadata.traces.records import TERMS_MAX, TraceTable, decode_record
 from replica.metadata.traces.store import BATCHES_MAX, open_traces
 from tests.support.mlflow_routes import FILES, api_client
 from tests.support.rounds import Meter
@@ -30,9 +31,11 @@ from tests.support.traces import (
     V2,
     V3,
     TraceClient,
+    count_file_reads,
     export_request,
     feedback,
     location,
+    pairs,
     read_traces,
     span,
     summary,
@@ -86,6 +89,68 @@ async def test_the_parts_of_a_trace_may_come_in_any_order_at_any_console_and_twi
         assert json.loads(info["trace_metadata"]["mlflow.trace.tokenUsage"])["total_tokens"] == 10  # 2 includes 4
         assert [each["feedback"]["value"] for each in info["assessments"]] == [{"aB": None}]
     assert (len(await site.near.search()), len(files(site.root))) == (6, 12)
+
+
+async def read_info(client, identity):
+    return (await client.get(identity))["trace_info"]
+
+
+async def test_tokens_add_up_while_the_root_span_is_missing(site, monkeypatch):
+    async def add(client, number, attributes):
+        (await client.export(span(ONE, number, attributes=attributes))).raise_for_status()
+        (item,) = await site.md.store.range(site.md.keys.traces).all()
+        return json.loads(decode_record(item).info.metadata["mlflow.trace.tokenUsage"])["total_tokens"]
+
+    call, reads = {"gen_ai.usage.input_tokens": 10, "gen_ai.usage.output_tokens": "5"}, count_file_reads(monkeypatch)
+    assert ([await add(site.near, number, call) for number in (8, 9, 12)], reads) == ([15, 30, 45], [])
+    assert await add(site.other, 9, call | {"resent": True}) == 45
+    assert await add(site.near, 2, {"mlflow.chat.tokenUsage": '{"input_tokens": 31}'}) == 76
+    assert await add(site.near, 4, {}) == 46  # it shows that 2 includes 8 and 9
+
+
+def flattened(prefix, *messages):
+    return {f"{prefix}.{at}.{key}": value for at, message in enumerate(messages) for key, value in message.items()}
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {
+            "attributes": flattened(
+                "gen_ai.prompt",
+                *[{"role": "user", "content": "earlier"}] * 10,
+                {"role": "user", "content": "ping"},
+                {"role": "system", "content": "be brief"},
+            )
+            | flattened("gen_ai.completion", {"content": "pong", "tool_calls.0.name": "f"})
+        },
+        {
+            "attributes": flattened(
+                "llm.input_messages", {"message.role": "user", "message.contents.0.message_content.text": "ping"}
+            )
+            | flattened("llm.output_messages", {"message.role": "assistant", "message.content": "pong"})
+        },
+        {
+            "attributes": {"gen_ai.completion": '[{"role": "assistant", "content": "pong"}]'},
+            "events": [{"attributes": pairs({"gen_ai.prompt": '[{"role": "user", "content": "ping"}]'})}],
+        },
+    ],
+    ids=["OpenLLMetry", "OpenInference", "events"],
+)
+async def test_messages_in_other_conventions_give_previews(site, fields):
+    (await site.other.export(span(ONE, **fields))).raise_for_status()
+    info = await read_info(site.other, ONE)
+    assert (info["request_preview"], info["response_preview"]) == ("ping", "pong")
+
+
+def test_any_flattened_attributes_are_translated():
+    rng, parts, translated = random.Random(1), ["0", "1", "10", "message", "content", "role", "", "²"], 0
+    for _ in range(500):
+        keys = [".".join(["gen_ai.prompt", *rng.choices(parts, k=rng.choice([0, 1, 2, 3, 2000]))]) for _ in range(4)]
+        attributes = {key: rng.choice(['"a"', "{}", "[1]", "null"]) for key in keys}
+        conventions.translate(Span(trace_id=b"t", span_id=b"s", attributes=attributes))
+        translated += conventions.INPUTS in attributes
+    assert translated > 100
 
 
 async def test_concurrent_batches_of_one_trace_are_merged_into_few_files(site):

@@ -8,6 +8,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 import msgspec
+from cachetools import LRUCache
 
 from replica.client.errors import InvalidArgument, PermissionDenied
 from replica.metadata.batching import map_concurrently
@@ -26,6 +27,9 @@ from replica.metadata.traces.records import PendingLinks, decode_links
 from replica.metadata.traces.store import BATCHES_MAX, TraceStore
 
 LINKS_MAX: Final = 100
+
+USAGE_SPANS_MAX: Final = 10_000
+"""Spans of unfinished traces whose counts are cached, so that a further batch need not read the earlier files."""
 
 
 class SpanGroup(NamedTuple):
@@ -56,6 +60,8 @@ class TraceLogger:
         self._db, self._identity = metadata.backend.db, metadata.backend.files.identity
         self._native_ids: dict[str, int] = {}
         self._may_write = False
+        self._usage = LRUCache[SpanBatch, list[Span]](USAGE_SPANS_MAX, len)
+        """By the last batch of a trace."""
 
     async def log_summary(self, experiment_id: str, summary: TraceInfo) -> TraceRecord:
         """Create a trace, or complete the one that its spans have created."""
@@ -184,9 +190,9 @@ class TraceLogger:
         info = record.info
         if run_id and run_id not in info.runs:
             info.runs.append(run_id)
-        if any(batch.digest == earlier.digest for earlier in record.batches):
+        if any(batch.digest == each.digest for each in record.batches):
             return record
-        check_size(batch.size + sum(earlier.size for earlier in record.batches))
+        check_size(batch.size + sum(each.size for each in record.batches))
         conventions.summarize(info, spans)
         tags = storable_tags(group.tags | conventions.root_tags(spans))
         tags = {key[:KEY_CHARACTERS_MAX]: value[:TAG_CHARACTERS_MAX] for key, value in tags.items() if key}
@@ -196,9 +202,13 @@ class TraceLogger:
         record.has_usage |= any(
             conventions.USAGE in span.attributes or conventions.SPAN_COST in span.attributes for span in spans
         )
-        # The root usually comes last, so waiting for it reads the earlier files once.
-        if record.has_usage and (record.has_root or not record.batches):
-            merged = merge_spans(await self._traces.spans(record) + spans)
+        if record.has_usage:
+            earlier = self._usage.pop(record.batches[-1], None) if record.batches else []
+            if earlier is None:
+                earlier = await self._traces.spans(record)
+            merged = merge_spans(map(conventions.usage_only, earlier + spans))
+            if not record.has_root and len(merged) <= USAGE_SPANS_MAX:
+                self._usage[batch] = merged
             info.metadata |= await asyncio.to_thread(conventions.total_usage, merged)
         record.batches.append(batch)
         return record
