@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final, NamedTuple, TypeAlias
 
+from cachetools import LRUCache
 from starlette.requests import Request
 
 from replica.client import AsyncStore
@@ -56,7 +56,7 @@ class CallerPool:
         self._index_cache = IndexCache()
         """Shared by all connections, so that memory does not grow with their number."""
         self._attempts = PasswordAttempts()
-        self._callers: OrderedDict[CallerKey, Caller] = OrderedDict()
+        self._callers = LRUCache[CallerKey, Caller](CONNECTIONS_MAX)
         self._opening: dict[CallerKey, asyncio.Task[Caller]] = {}
         self.anonymous = self._open("", "")
 
@@ -65,12 +65,11 @@ class CallerPool:
 
     async def get(self, key: CallerKey, request: Request) -> Caller:
         """Return the connection for a key. Raises `SynodError` if a new one is refused."""
-        if (caller := self._callers.get(key)) is not None:
-            self._callers.move_to_end(key)
-        elif key.session_id and not key.team:
+        caller = self._callers.get(key)
+        if caller is None and key.session_id and not key.team:
             # It was accepted at sign-in, and the cluster page must work without a quorum.
             caller = await self.add(key, self._open(key.tokens[0], "", key.sign_in))
-        else:
+        elif caller is None:
             if key not in self._opening:
                 self._opening[key] = asyncio.create_task(self._admit_first(key, request))
             caller = await asyncio.shield(self._opening[key])
@@ -89,9 +88,10 @@ class CallerPool:
 
     async def add(self, key: CallerKey, caller: Caller) -> Caller:
         """Keep a connection for a key that has none, and return it."""
+        evicted = self._callers.popitem()[1] if len(self._callers) == self._callers.maxsize else None
         self._callers[key] = caller
-        if len(self._callers) > CONNECTIONS_MAX:
-            await self._callers.popitem(last=False)[1].close()
+        if evicted is not None:
+            await evicted.close()
         return caller
 
     async def discard(self, key: CallerKey, caller: Caller) -> None:

@@ -14,7 +14,6 @@ import asyncio
 import math
 from array import array
 from bisect import bisect_left
-from collections import OrderedDict
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
@@ -22,6 +21,7 @@ from itertools import accumulate
 from typing import Final
 
 import msgspec
+from cachetools import LRUCache
 
 from replica.metadata import AsyncMetadata, Point
 from replica.metadata.metrics.envelopes import Bucket
@@ -98,7 +98,7 @@ class CurveCache:
     """An LRU cache of curves."""
 
     def __init__(self) -> None:
-        self._curves: OrderedDict[tuple[str, bytes, int, str], Curve] = OrderedDict()
+        self._curves = LRUCache[tuple[str, bytes, int, str], Curve](CACHED_POINTS_MAX, _cache_weight)
 
     async def draw(
         self,
@@ -140,16 +140,15 @@ class CurveCache:
             return
         key = (metadata.store.cluster, metadata.keys.prefix, identity, name)
         curve = self._curves.setdefault(key, Curve())
-        self._curves.move_to_end(key)
         async with curve.lock:
             await _refresh(curve, outline, partial(series.batches, identity, name, revision))
             yield curve
-        self._evict()
+        self._curves[key] = curve  # with its new weight
 
-    def _evict(self) -> None:
-        total = sum(len(curve.steps) for curve in self._curves.values())
-        while (total > CACHED_POINTS_MAX or len(self._curves) > CACHED_CURVES_MAX) and len(self._curves) > 1:
-            total -= len(self._curves.popitem(last=False)[1].steps)
+
+def _cache_weight(curve: Curve) -> int:
+    """Return a curve's share of the cache. One that exceeds the capacity is kept alone."""
+    return min(max(len(curve.steps), CACHED_POINTS_MAX // CACHED_CURVES_MAX), CACHED_POINTS_MAX)
 
 
 async def _refresh(curve: Curve, outline: Outline, read: Callable[[int], AsyncIterator[list[Point]]]) -> None:

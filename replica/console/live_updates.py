@@ -8,11 +8,11 @@ pages of one visitor and object share.
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
 from typing import Final
 
+from cachetools import LRUCache
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
@@ -73,7 +73,7 @@ class Subscriptions:
     """The subscriptions that pages poll, by store connection and object."""
 
     def __init__(self) -> None:
-        self._open: OrderedDict[tuple[AsyncMetadata, int], tuple[Subscription, asyncio.TimerHandle]] = OrderedDict()
+        self._open = LRUCache[tuple[AsyncMetadata, int], tuple[Subscription, asyncio.TimerHandle]](SUBSCRIPTIONS_MAX)
 
     async def has_changed(self, metadata: AsyncMetadata, identity: int, after: int) -> bool:
         """Return True if the object, or any if ``identity`` is 0, may have changed since revision ``after``."""
@@ -86,9 +86,9 @@ class Subscriptions:
             expiry.cancel()
         else:
             subscription = Subscription(watches_of(metadata, identity, revision), revision)
+        if len(self._open) == self._open.maxsize:
+            _close(*self._open.popitem()[1])
         self._open[key] = subscription, asyncio.get_running_loop().call_later(IDLE_S, self._remove, key)
-        if len(self._open) > SUBSCRIPTIONS_MAX:
-            self._remove(next(iter(self._open)))
         return not subscription.revision <= after <= revision
 
     def close(self) -> None:
@@ -97,9 +97,12 @@ class Subscriptions:
             self._remove(key)
 
     def _remove(self, key: tuple[AsyncMetadata, int]) -> None:
-        subscription, expiry = self._open.pop(key)
-        expiry.cancel()
-        subscription.close()
+        _close(*self._open.pop(key))
+
+
+def _close(subscription: Subscription, expiry: asyncio.TimerHandle) -> None:
+    expiry.cancel()
+    subscription.close()
 
 
 async def poll(request: Request) -> Response:

@@ -14,6 +14,8 @@ from math import ceil
 from typing import Final
 from weakref import WeakValueDictionary
 
+from cachetools import LRUCache
+
 from replica.client.errors import Unauthenticated
 from replica.passwords import parse_password_token
 
@@ -31,7 +33,7 @@ class PasswordAttempts:
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-        self._failures: dict[int, dict[int, float]] = {}
+        self._failures = LRUCache[int, dict[int, float]](ENTRIES_MAX)
         """When each failure expires, by the hashes of its user and address, and of its password."""
 
     @asynccontextmanager
@@ -51,6 +53,4 @@ class PasswordAttempts:
                 yield
             except Unauthenticated:
                 self._failures[key] = {hash(token): now + WINDOW_S, **failures}
-                if len(self._failures) > ENTRIES_MAX:
-                    del self._failures[next(iter(self._failures))]
                 raise

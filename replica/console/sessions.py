@@ -10,11 +10,11 @@ from __future__ import annotations
 import hmac
 import logging
 import secrets
-from collections import OrderedDict
 from contextlib import suppress
 from typing import Final, NamedTuple
 
 import msgspec
+from cachetools import LRUCache
 
 from replica.client import AsyncStore
 from replica.client.auth import SignIns
@@ -58,7 +58,7 @@ class Sessions:
     def __init__(self, keys: CookieKeys | None) -> None:
         self._keys = keys
         self._own_csrf_key = secrets.token_bytes(32)
-        self._local: OrderedDict[str, Session] = OrderedDict()
+        self._local = LRUCache[str, Session](LOCAL_SESSIONS_MAX)
 
     def find(self, cookie: str) -> Session:
         """Return the session of a cookie, or else an anonymous one."""
@@ -68,7 +68,6 @@ class Sessions:
                 identity, token = _contents.decode(content)
                 return Session(identity, cookie, token)
         if (session := self._local.get(cookie)) is not None:
-            self._local.move_to_end(cookie)
             return session
         return Session(cookie, cookie) if cookie else new_session()
 
@@ -85,8 +84,6 @@ class Sessions:
                     token = await _exchange_password(token, store)
                 return Session(session.id, self._keys.encrypt(msgspec.msgpack.encode((session.id, token))), token)
         self._local[session.id] = session
-        if len(self._local) > LOCAL_SESSIONS_MAX:
-            self._local.popitem(last=False)
         return session
 
     async def end(self, session: Session, store: AsyncStore) -> None:

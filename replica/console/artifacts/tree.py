@@ -13,6 +13,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
 
+from cachetools import LRUCache
+
 from replica.client import KeyValue
 from replica.client.errors import Compacted
 from replica.console.artifacts.root import ArtifactRoot, Entry, check_path, join
@@ -174,7 +176,7 @@ class RunTrees:
         self._files = ListingCache[Mount | None]()
         self._recent: tuple[Mapping[int, Mount | None], str, FileTree] | None = None
         """The last tree and its inputs. Without it, downloading n files would build n trees of n."""
-        self._plain: dict[tuple[str, bytes], int] = {}
+        self._plain = LRUCache[tuple[str, bytes], int](PLAIN_RUNS_MAX)
         """For the runs whose tree was just their directory, the revision at which it was."""
 
     async def read(self, backend: Backend, run: int, directory: RunDirectory, revision: int) -> FileTree:
@@ -192,8 +194,6 @@ class RunTrees:
         self._plain.pop(key := (backend.db.store.cluster, backend.keys.object(run)), None)
         if tree.is_plain:
             self._plain[key] = revision
-            if len(self._plain) > PLAIN_RUNS_MAX:
-                del self._plain[next(iter(self._plain))]
         return tree
 
     async def has_no_native_files(self, backend: Backend, run: int, revision: int) -> bool:

@@ -7,6 +7,7 @@ import re
 from functools import partial
 from typing import Any, Final
 
+from cachetools import LRUCache
 from starlette.responses import Response
 
 from replica.client.errors import PermissionDenied
@@ -39,7 +40,7 @@ class ArtifactProxy:
 
     def __init__(self, trees: RunTrees) -> None:
         self._root, self._trees = trees.root, trees
-        self._stored_paths: dict[tuple[bytes, str], dict[str, str]] = {}
+        self._stored_paths = LRUCache[tuple[bytes, str], dict[str, str]](DECODED_DIRECTORIES_MAX)
         self._digests = DigestTasks()
         self.uploads = ArtifactUploads(trees, self._digests)
         self.upload, self.delete, self.close = self.uploads.upload, self.uploads.delete, self._digests.close
@@ -110,8 +111,6 @@ class ArtifactProxy:
         }
         if paths:
             self._stored_paths[key] = paths
-            if len(self._stored_paths) > DECODED_DIRECTORIES_MAX:
-                del self._stored_paths[next(iter(self._stored_paths))]
         return paths.get(decoded, path)
 
     async def entries(self, store: MlflowStore, path: str, at: int | None = None) -> list[Entry]:

@@ -9,6 +9,7 @@ from functools import partial
 from typing import Final
 
 import msgspec
+from cachetools import LRUCache
 
 from replica.metadata.backend import Backend
 from replica.metadata.errors import AlreadyExists
@@ -78,7 +79,7 @@ class RunStore:
         self.rename, self.move = partial(editing.rename_run, backend), partial(editing.move_run, backend)
         self.delete = partial(trash.set_run_deleted, backend, deleted=True)
         self.restore = partial(trash.set_run_deleted, backend, deleted=False)
-        self._ids: dict[str, int] = {}
+        self._ids = LRUCache[str, int](IDS_CACHED_MAX)
         """Native ids by run id. An entry is a hint: the object says whether it has that run id."""
 
     async def locate(self, run_id: str, at: int | None = None) -> tuple[int | None, int]:
@@ -239,8 +240,6 @@ class RunStore:
         return await editing.write_parent(self._backend, txn, identity, None if parent is None else parent.id)
 
     def _remember(self, run_id: str, identity: int) -> int:
-        if len(self._ids) >= IDS_CACHED_MAX:
-            self._ids.clear()
         self._ids[run_id] = identity
         return identity
 

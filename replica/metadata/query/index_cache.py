@@ -11,12 +11,15 @@ the objects.
 from __future__ import annotations
 
 import asyncio
+import math
 from array import array
 from bisect import bisect_left, bisect_right
-from collections import OrderedDict, deque
+from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from functools import partial
 from typing import Final, TypeAlias
+
+from cachetools import LRUCache
 
 from replica.client import KeyValue
 from replica.client.errors import SynodError
@@ -35,6 +38,8 @@ CHANGES_MIN: Final = 4000
 
 Pages: TypeAlias = Callable[[], AsyncIterator[list[KeyValue]]]
 """Yields all keys of an index in order."""
+
+_Key: TypeAlias = tuple[object, bytes]
 
 
 class CachedIndex:
@@ -132,44 +137,46 @@ class IndexCache:
     """An LRU cache of indexes, which several clients may share."""
 
     def __init__(self) -> None:
-        self._indexes: OrderedDict[tuple[object, bytes], CachedIndex] = OrderedDict()
+        self._indexes = LRUCache[_Key, CachedIndex](math.inf, len)
 
     async def get(
         self, owner: object, prefix: bytes, revision: int, read: ReadChanges, pages: Pages
     ) -> CachedIndex | None:
         """Return an index that is complete at ``revision``, or None. A miss starts loading it in the background."""
-        index = self._indexes.setdefault((owner, prefix), CachedIndex(prefix))
-        self._indexes.move_to_end((owner, prefix))
-        if len(self._indexes) > INDEXES_MAX:
-            self._indexes.popitem(last=False)
-        if await index.advance(revision, read):
-            self._evict_others(index)
+        key = owner, prefix
+        index = self._indexes.setdefault(key, CachedIndex(prefix))
+        is_complete = await index.advance(revision, read)
+        self._store(key, index)
+        if is_complete:
             return index
         loop = asyncio.get_running_loop()
         loading = index.loading is not None and not index.loading.done() and index.loading.get_loop() is loop
         if index.skips:
             index.skips -= 1
         elif not (index.loaded or index.too_many or loading):
-            index.loading = spawn_background(loop, self._load(index, revision, pages), "synod-index-cache")
+            index.loading = spawn_background(loop, self._load(key, index, revision, pages), "synod-index-cache")
         return None
 
     async def wait_loaded(self) -> None:
         """Wait for the background loads."""
         await asyncio.gather(*(each.loading for each in self._indexes.values() if each.loading is not None))
 
-    async def _load(self, index: CachedIndex, revision: int, pages: Pages) -> None:
+    async def _load(self, key: _Key, index: CachedIndex, revision: int, pages: Pages) -> None:
         try:
             await index.load(revision, pages)
         except SynodError:
             return  # the next query retries
-        self._evict_others(index)
+        self._store(key, index)
 
-    def _evict_others(self, index: CachedIndex) -> None:
-        """Evict other indexes, least recently used first, until the cache is within its limit."""
-        numbers = sum(map(len, self._indexes.values()))
-        for each in self._indexes.values():
-            if numbers <= NUMBERS_MAX:
-                break
-            if each is not index:
-                numbers -= len(each)
-                each.evict()
+    def _store(self, key: _Key, index: CachedIndex) -> None:
+        """Keep an index at its present size. Those that it displaces stay without entries, to count their skips."""
+        self._indexes.pop(key, None)
+        if len(self._indexes) >= INDEXES_MAX:
+            self._indexes.popitem()
+        displaced = []
+        while self._indexes.currsize and self._indexes.currsize + len(index) > NUMBERS_MAX:
+            displaced.append(self._indexes.popitem())
+        for _, other in displaced:
+            if len(other):
+                other.evict()
+        self._indexes.update([*displaced, (key, index)])

@@ -13,6 +13,8 @@ from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import Final, Generic, NamedTuple, Protocol, TypeVar
 
+from cachetools import LRUCache
+
 from replica.client import KeyValue, Range
 from replica.client.errors import Compacted
 from replica.kv.operations import Ranged
@@ -58,8 +60,7 @@ class ListingCache(Generic[T]):
     """An LRU cache of the listings of one store."""
 
     def __init__(self) -> None:
-        self._snapshots: dict[bytes, _Snapshot[T]] = {}
-        self._size = 0
+        self._snapshots = LRUCache[bytes, _Snapshot[T]](ENTRIES_MAX, lambda snapshot: len(snapshot.entries))
 
     async def read(self, listing: Listing[T], revision: int) -> Mapping[int, T]:
         """Return the entries at a revision, by object id. An unchanged listing returns the same mapping."""
@@ -76,18 +77,10 @@ class ListingCache(Generic[T]):
         return entries
 
     def _store(self, key: bytes, entries: Mapping[int, T], revision: int) -> None:
-        previous = self._snapshots.get(key)
+        previous = self._snapshots.pop(key, None)
         revisions = previous.revisions if previous is not None and previous.entries is entries else ()
-        self._evict(key)
-        if len(entries) >= LISTING_ENTRIES_MIN:
+        if LISTING_ENTRIES_MIN <= len(entries) <= self._snapshots.maxsize:
             self._snapshots[key] = _Snapshot(entries, sorted({*revisions, revision})[-REVISIONS_MAX:])
-            self._size += len(entries)
-        while self._size > ENTRIES_MAX:
-            self._evict(next(iter(self._snapshots)))
-
-    def _evict(self, key: bytes) -> None:
-        if key in self._snapshots:
-            self._size -= len(self._snapshots.pop(key).entries)
 
 
 async def count_keys(db: Database, bounds: tuple[bytes, bytes], revision: int) -> int:

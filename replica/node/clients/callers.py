@@ -12,6 +12,8 @@ import time
 from collections.abc import Callable
 from typing import Final
 
+from cachetools import LRUCache
+
 from replica.transport.security import CertificateFields, common_name
 
 from .access import Grant
@@ -51,8 +53,8 @@ class Callers:
         """Operations per second that one client may write; 0 is unlimited."""
         self._clock = clock
         self._callers: dict[str, Caller] = {}
-        self._unary_callers: dict[str, Caller] = {}
-        """Clients without a stream, least recently used first."""
+        self._unary_callers = LRUCache[str, Caller](UNARY_CALLERS_MAX)
+        """Clients without a stream."""
 
     def enter(self, auth: CertificateFields, peer: str, grant: Grant | None) -> Caller:
         """Count a new stream of an authenticated client; pair with `leave`."""
@@ -83,8 +85,6 @@ class Callers:
             caller = Caller(name, self._clock(), self.rate)
         if not caller.streams:
             self._unary_callers[name] = caller
-            if len(self._unary_callers) > UNARY_CALLERS_MAX:
-                del self._unary_callers[next(iter(self._unary_callers))]
         return caller.take(1, self._clock(), self.rate)
 
 

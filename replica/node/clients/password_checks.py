@@ -14,7 +14,9 @@ import time
 from collections import Counter
 from collections.abc import Callable
 from math import ceil
-from typing import Any, Final
+from typing import Final
+
+from cachetools import LRUCache
 
 from replica.passwords import hash_password, verify_password
 
@@ -44,8 +46,8 @@ class PasswordChecker:
         self._secret = os.urandom(32)
         self._worker = asyncio.Lock()
         self._queued: Counter[str] = Counter()
-        self._verdicts: dict[bytes, asyncio.Task[bool]] = {}
-        self._full_at: dict[bytes, float] = {}
+        self._verdicts = LRUCache[bytes, asyncio.Task[bool]](ENTRIES_MAX)
+        self._full_at = LRUCache[bytes, float](ENTRIES_MAX)
         """When each token bucket is full again."""
 
     async def hash(self, password: str) -> str:
@@ -62,12 +64,12 @@ class PasswordChecker:
         attempt = self._key(user, host, password, password_hash)
         if (verdict := self._verdicts.get(attempt)) is None:
             # Charged before it is verified or shed, or concurrent guesses could probe the cache for free.
-            _remember(self._full_at, bucket, full_at + FAILURE_INTERVAL_S)
+            self._full_at[bucket] = full_at + FAILURE_INTERVAL_S
             if self._queued[host] >= QUEUED_PER_HOST_MAX or self._queued.total() >= QUEUED_MAX:
                 raise TooManyAttempts("too many passwords are waiting to be verified: try again in a few seconds")
             self._queued[host] += 1
             verdict = asyncio.create_task(self._verify(password, password_hash, host, bucket))
-            _remember(self._verdicts, attempt, verdict)
+            self._verdicts[attempt] = verdict
         return await asyncio.shield(verdict)
 
     async def _verify(self, password: str, password_hash: str, host: str, bucket: bytes) -> bool:
@@ -87,10 +89,3 @@ class PasswordChecker:
         """Cancel the waiting hashes."""
         waiting = [verdict for verdict in self._verdicts.values() if verdict.cancel()]
         await asyncio.gather(*waiting, return_exceptions=True)
-
-
-def _remember(entries: dict[bytes, Any], key: bytes, value: object) -> None:
-    entries.pop(key, None)
-    entries[key] = value
-    if len(entries) > ENTRIES_MAX:
-        del entries[next(iter(entries))]
