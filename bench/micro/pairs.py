@@ -1,14 +1,16 @@
 """A/B benchmark of two source trees: CPU time per put, compared in paired runs.
 
 ``python -m bench.micro.pairs ../other --keys 1000000`` starts one preloaded cluster from each tree, and a client writes
-to them alternately. CPU time is less sensitive to background load than elapsed time, and pairing cancels most of the
-rest, so the result is the median ratio within pairs. Each cluster is created and run entirely by its own tree's code.
+the same puts to both, in alternating bursts. CPU time is less sensitive to background load than elapsed time, and
+pairing cancels most of the rest, so the result is the median ratio within pairs. Each cluster is created and run
+entirely by its own tree's code.
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
+import contextlib
 import json
 import os
 import random
@@ -17,7 +19,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -25,11 +27,17 @@ from bench.load.event_loop import run
 from bench.micro.throughput import cpu_times_s
 from deploy import Cluster
 from replica.children import python_command
-from replica.client import connect_async
+from replica.client import AsyncStore, connect_async
 from replica.kv.operations import KeyValue
-from replica.storage.snapshots.backup import BACKUP_VERSION, BackupHeader, write_backup
+from replica.storage.snapshots.backup import BackupHeader, write_backup
 
 HERE: Final = Path(__file__).resolve().parents[2]
+
+PORTABLE_BACKUP_VERSION: Final = 1
+"""The format of the preloaded backup, which every release restores."""
+
+BURST_ROUNDS: Final = 16
+"""A burst has this many times the puts in flight. Short bursts expose both sides to the same background load."""
 
 
 def key_of(number: int) -> bytes:
@@ -80,77 +88,82 @@ class Side:
         self._synod("cluster", "down", "--folder", str(self._directory))
 
 
-async def write(endpoints: str, *, keys: int, in_flight: int, seconds: float, value_bytes: int, seed: int) -> int:
-    """Keep ``in_flight`` puts to random keys outstanding, and return how many completed."""
-    draw = random.Random(seed)
-    value = draw.randbytes(value_bytes)
-    puts = 0
-    async with connect_async(endpoints) as store:
-        end = time.perf_counter() + seconds
+async def write(store: AsyncStore, keys: Iterable[bytes], value: bytes, in_flight: int) -> None:
+    """Put ``value`` to each key, with ``in_flight`` puts outstanding."""
+    left = iter(keys)
 
-        async def worker() -> None:
-            nonlocal puts
-            while time.perf_counter() < end:
-                await store.put(key_of(draw.randrange(keys)), value)
-                puts += 1
+    async def worker() -> None:
+        for key in left:
+            await store.put(key, value)
 
-        await asyncio.gather(*(worker() for _ in range(in_flight)))
-    return puts
+    await asyncio.gather(*(worker() for _ in range(in_flight)))
+
+
+async def measure_pair(sides: Sequence[Side], options: argparse.Namespace, in_flight: int, seed: int) -> list[float]:
+    """Send the same puts to both sides in alternating bursts, and return each one's CPU time per put in µs."""
+    draw = random.Random(f"{in_flight}/{seed}")
+    value = draw.randbytes(options.value_bytes)
+    key_space = 10**12 if options.new_keys else options.keys
+    async with contextlib.AsyncExitStack() as stack:
+        stores = [await stack.enter_async_context(connect_async(side.endpoints)) for side in sides]
+        before = [side.cpu_s() for side in sides]
+        puts, end = 0, time.perf_counter() + len(sides) * options.seconds
+        while time.perf_counter() < end:
+            keys = [key_of(draw.randrange(key_space)) for _ in range(BURST_ROUNDS * in_flight)]
+            for store in draw.sample(stores, len(stores)):
+                await write(store, keys, value, in_flight)
+            puts += len(keys)
+        return [(side.cpu_s() - start) / puts * 1e6 for side, start in zip(sides, before, strict=True)]
+
+
+def compare(sides: Sequence[Side], options: argparse.Namespace, in_flight: int) -> None:
+    """Print each pair of runs, and then the summary as JSON."""
+    run(measure_pair(sides, options, in_flight, -1))  # warms both up
+    pairs = []
+    for number in range(options.pairs):
+        this, other = run(measure_pair(sides, options, in_flight, number))
+        pairs.append((this, other))
+        sys.stdout.write(f"pair {number + 1}: this {this:.1f} µs per put, other {other:.1f} µs\n")
+        sys.stdout.flush()
+    ratios = [this / other for this, other in pairs]
+    result = {
+        "in_flight": in_flight,
+        "this_us": statistics.median(this for this, _ in pairs),
+        "other_us": statistics.median(other for _, other in pairs),
+        "ratio": statistics.median(ratios),
+        "ratios": sorted(round(ratio, 3) for ratio in ratios),
+    }
+    sys.stdout.write(json.dumps(result) + "\n")
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=str(__doc__).partition("\n")[0])
     parser.add_argument("other", type=Path, help="the source tree to compare with")
     parser.add_argument("--keys", type=int, default=1_000_000)
+    parser.add_argument("--new-keys", action="store_true", help="create keys instead of overwriting them")
     parser.add_argument("--value-bytes", type=int, default=128)
-    parser.add_argument("--in-flight", type=int, default=64)
+    parser.add_argument("--in-flight", type=int, nargs="+", default=[64])
     parser.add_argument("--pairs", type=int, default=10)
     parser.add_argument("--seconds", type=float, default=3.0, help="duration of each run")
     parser.add_argument("--node", type=json.loads, default={}, help="JSON: fields of every replica's configuration")
     parser.add_argument("--folder", dest="directory", type=Path, default=Path(), help="data directory")
     options = parser.parse_args()
-    emit = sys.stdout.write
-    with tempfile.TemporaryDirectory(dir=options.directory.resolve(), prefix="pairs-") as directory:
+    if not (options.other / "replica" / "cli").exists():
+        parser.error(f"{options.other} is not a source tree of Synod")
+    with (
+        tempfile.TemporaryDirectory(dir=options.directory.resolve(), prefix="pairs-") as directory,
+        contextlib.ExitStack() as stack,
+    ):
         scratch = Path(directory)
         backup = scratch / "backup"
-        write_backup(
-            backup, BackupHeader(BACKUP_VERSION, "pairs", options.keys), items(options.keys, options.value_bytes)
-        )
+        header = BackupHeader(PORTABLE_BACKUP_VERSION, "pairs", options.keys)
+        write_backup(backup, header, items(options.keys, options.value_bytes))
         sides: list[Side] = []
-        try:
-            for name, tree in (("this", HERE), ("other", options.other.resolve())):
-                sides.append(Side(name, tree, scratch, backup, options.node))
-            costs: dict[str, list[float]] = {"this": [], "other": []}
-            for pair in range(-1, options.pairs):
-                for side in sides if pair % 2 else reversed(sides):
-                    before = side.cpu_s()
-                    load = write(
-                        side.endpoints,
-                        keys=options.keys,
-                        in_flight=options.in_flight,
-                        seconds=options.seconds,
-                        value_bytes=options.value_bytes,
-                        seed=pair,
-                    )
-                    puts = run(load)
-                    if pair >= 0:  # the first pair warms both up
-                        costs[side.name].append((side.cpu_s() - before) / puts * 1e6)
-                if pair >= 0:
-                    emit(
-                        f"pair {pair + 1}: this {costs['this'][-1]:.1f} µs per put, other {costs['other'][-1]:.1f} µs\n"
-                    )
-                    sys.stdout.flush()
-            ratios = [this / other for this, other in zip(costs["this"], costs["other"], strict=True)]
-            result = {
-                "this_us": statistics.median(costs["this"]),
-                "other_us": statistics.median(costs["other"]),
-                "ratio": statistics.median(ratios),
-                "ratios": sorted(round(ratio, 3) for ratio in ratios),
-            }
-            emit(json.dumps(result) + "\n")
-        finally:
-            for side in sides:
-                side.down()
+        for name, tree in (("this", HERE), ("other", options.other.resolve())):
+            sides.append(Side(name, tree, scratch, backup, options.node))
+            stack.callback(sides[-1].down)
+        for in_flight in options.in_flight:
+            compare(sides, options, in_flight)
 
 
 if __name__ == "__main__":
