@@ -245,12 +245,10 @@ class History:
                 uncached.append(key)
                 continue
             existed = self._append(key, item, revision)
-            if existed and item is None:
-                self.index.deleted(key, revision)
-            elif item is not None and not existed:
+            if item is None:
+                self.index.deleted(key, revision, existed=existed)
+            elif not existed:
                 self.index.created(key, revision)
-            elif item is None:
-                self.index.created_and_deleted(key, revision)
         if uncached:
             yield from self._delete_uncached(uncached, revision)
         self.revision, self.writing = revision, False
@@ -273,10 +271,7 @@ class History:
         self._store.put_many(HISTORY, list(zip(record_keys(keys, revision), repeat(encode_tombstone(revision)))))
         for key in keys:
             self._cache.pop(key, None)  # a reader may have loaded it meanwhile
-            if self.index.live.discard(key):
-                self.index.log.add(-revision, key)
-            else:
-                self.index.created_and_deleted(key, revision)
+            self.index.deleted(key, revision, existed=False)
         self.meter.records += len(keys) + len(leased)
         self.meter.bytes += 4 * sum(map(len, keys))
         keys.clear()
@@ -339,11 +334,7 @@ class History:
             self._store_versions(chunk)
             yield self.meter.take()
         self._changes.flush()
-        for _ in range(self.index.live.dirty_blocks):
-            if self.meter.step_due:
-                yield self.meter.take()
-            if self.index.live.dirty_blocks:
-                self.index.live.write_oldest()
+        yield from self.index.flush_steps()
 
     def flush(self) -> None:
         """Write everything pending to the store."""
@@ -595,8 +586,7 @@ class History:
             yield from garbage.begin_batch(self._changes, target, writes)
         yield from garbage.finish_batch()
         self._pass_gap()
-        while self.index.ready and self.index.log.trim(garbage.collected):
-            yield self.meter.take()
+        yield from self.index.trim(garbage.collected)
 
     def _pass_gap(self) -> None:
         """Advance garbage collection over the revisions that were skipped before the origin."""

@@ -38,7 +38,10 @@ LEASED: Final = "leased"
 META: Final = "meta"
 INDEX_BLOCKS: Final = "index_blocks"
 INDEX_DIRECTORY: Final = "index_directory"
+DELETED_BLOCKS: Final = "index_deleted_blocks"
+DELETED_DIRECTORY: Final = "index_deleted_directory"
 INDEX_LOG: Final = "index_log"
+"""Written only by release 0.4.0 and earlier ones."""
 
 TABLES: Final = (HISTORY, CHANGES, SESSIONS, LEASES, LEASED, META)
 """The tables that a snapshot must contain."""

@@ -1,9 +1,13 @@
-"""The MVCC store's range index: the live keys and the log of their creations and deletions, rebuilt when stale.
+"""The MVCC store's range index: the live keys and the deleted ones, each in key order, rebuilt when stale.
+
+The keys at revision R are the live keys that were created up to R, and the deleted ones that existed at R. So a read at
+a past revision depends only on what was written in its own interval.
 
 The index is derived data. Each commit of the state records the revision that it is valid for. A state without a
 matching record was written by a release that has no index, or restored from a backup; then the index is built from the
-``history`` table, in steps, before the next command is applied or range is read. So replicas of either release can
-exchange snapshots.
+``history`` table, in steps, before the next command is applied or range is read. Releases up to 0.4.0 have an index
+without revisions, and a log of creations and deletions. Its live keys are adopted as they are. Those releases find this
+index stale, and rebuild theirs. So replicas of any release can exchange snapshots.
 """
 
 from __future__ import annotations
@@ -13,10 +17,19 @@ from typing import Final
 import msgspec
 
 from .chunks import take_chunk
+from .deletion_index import DeletionIndex
 from .history_records import newest_versions
-from .index_log import IndexLog
-from .key_index import KeyIndex
-from .layout import INDEX_BLOCKS, INDEX_DIRECTORY, INDEX_LOG, META, CorruptState, decode_record
+from .key_index import KeyIndex, live_tables
+from .layout import (
+    DELETED_BLOCKS,
+    DELETED_DIRECTORY,
+    INDEX_BLOCKS,
+    INDEX_DIRECTORY,
+    INDEX_LOG,
+    META,
+    CorruptState,
+    decode_record,
+)
 from .steps import STEP_RECORDS, CostMeter, Steps
 from .store import Store
 
@@ -24,9 +37,15 @@ _META_KEY: Final = b"index"
 
 
 class _Validity(msgspec.Struct, array_like=True):
-    revision: int
-    since: int
-    logged: int
+    """The first three fields are those of releases up to 0.4.0, and each release rewrites the whole record."""
+
+    legacy_revision: int = -1
+    legacy_since: int = 0
+    legacy_logged: int = 0
+    revision: int = -1
+    since: int = 0
+    deletions: int = 0
+    keys: int = 0
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -41,40 +60,59 @@ class RangeIndex:
         self._store = store
         self._meter = meter
         data = store.get(META, _META_KEY)
-        validity = _Validity(0, 0, 0) if data is None else decode_record(_validity, META, _META_KEY, data)
-        self.ready = validity.revision == revision
+        validity = _Validity(revision=0) if data is None else decode_record(_validity, META, _META_KEY, data)
+        self._adopted = validity.legacy_revision == revision
+        self.live = KeyIndex(store, meter, live_tables(), stored=validity.revision == revision or self._adopted)
+        # An earlier release that was stopped while it rebuilt the index has left this record, and fewer keys.
+        self.ready = validity.revision == revision and validity.keys == len(self.live)
         """False until `build` has finished, if the stored index is missing or stale."""
         if not self.ready:
-            validity = _Validity(revision, revision, 0)
+            validity = _Validity(since=revision)
         self.since = validity.since
-        self.live = KeyIndex(store, meter, stored=self.ready)
-        self.log = IndexLog(store, meter, count=validity.logged, revision=revision)
-        self._stale = [] if self.ready else [INDEX_BLOCKS, INDEX_DIRECTORY, INDEX_LOG]
+        self.deletions = DeletionIndex(store, meter, stored=self.ready, count=validity.deletions)
+        self._stale = [] if self.ready else [INDEX_LOG, DELETED_BLOCKS, DELETED_DIRECTORY]
         """Tables that have to be emptied before the build."""
+        if not (self.ready or self._adopted):
+            self._stale += [INDEX_BLOCKS, INDEX_DIRECTORY]
+            self.live = KeyIndex(store, meter, live_tables(), stored=False)
         self._position = b""
         """Where the build continues."""
 
     def created(self, key: bytes, revision: int) -> None:
         """Record that ``key`` came into existence."""
-        self.live.add(key)
-        self.log.add(revision, key)
+        self.live.add(key, revision)
 
-    def deleted(self, key: bytes, revision: int) -> None:
-        """Record that ``key`` was deleted. Raises `CorruptState` if the index does not have it."""
-        if not self.live.discard(key):
+    def deleted(self, key: bytes, revision: int, *, existed: bool = True) -> None:
+        """Record that ``key`` was deleted. Raises `CorruptState` if it ``existed`` and the index does not have it.
+
+        Otherwise the same transaction may have created it. No revision has such a key, but `Unchanged` counts it.
+        """
+        created = self.live.pop(key)
+        if created is None and existed:
             raise CorruptState(INDEX_BLOCKS, key, "the index lacks this live key")
-        self.log.add(-revision, key)
+        self.deletions.add(key, revision if created is None else created, revision)
 
-    def created_and_deleted(self, key: bytes, revision: int) -> None:
-        """Record that one transaction did both. No revision has the key, but `Unchanged` counts it as a change."""
-        self.log.add(revision, key)
-        self.log.add(-revision, key)
+    def count(self, first: bytes, last: bytes, revision: int) -> Steps[int]:
+        """Count the keys of ``[first, last)`` at ``revision``, which must not be before ``since``."""
+        total = 0
+        while True:
+            # No write may come between these two, because it could move a key from one index to the other.
+            live, reached = self.live.count_up_to(first, last, revision)
+            total += live + (yield from self.deletions.count_at(first, reached, revision))
+            yield self._meter.take()
+            if reached == last:
+                return total
+            first = reached
 
     def build(self) -> Steps[None]:
         """Make the index `ready`. Several callers may run this at once; they share the work."""
+        if not self.ready:
+            self._store.delete(META, _META_KEY)  # a checkpoint may fall in the middle of the build
         while not self.ready:
             if self._stale:
                 self._clear_some()
+            elif self._adopted:
+                self.ready = True
             else:
                 self._index_some()
             yield self._meter.take()
@@ -100,10 +138,22 @@ class RangeIndex:
         else:
             self.ready = True
 
+    def flush_steps(self) -> Steps[None]:
+        """Do most of the work of the next `save` in advance."""
+        yield from self.live.flush_steps()
+        yield from self.deletions.entries.flush_steps()
+
+    def trim(self, revision: int) -> Steps[None]:
+        """Remove the deletions that no reader at ``revision`` or later needs."""
+        if self.ready:
+            yield from self.deletions.entries.trim(revision)
+
     def save(self, revision: int) -> None:
         """Write the index to the store's open transaction, as valid for ``revision``."""
         if self.ready:
-            while self.live.dirty_blocks:
-                self.live.write_oldest()
-            self.log.flush()
-            self._store.put(META, _META_KEY, _encode(_Validity(revision, self.since, self.log.count)))
+            self.live.flush()
+            self.deletions.entries.flush()
+            validity = _Validity(
+                revision=revision, since=self.since, deletions=self.deletions.count, keys=len(self.live)
+            )
+            self._store.put(META, _META_KEY, _encode(validity))

@@ -1,8 +1,8 @@
 """Range reads: the keys of an interval at any revision, listed or counted in resumable steps.
 
 Native ranges, deletes, transactions and the etcd gateway all read intervals through this module. A count costs two
-lookups in the range index; a scan one lookup more for each key that it returns. At a past revision both also read the
-creations and deletions since (`replica.kv.index_log`).
+lookups in the range index; a scan one lookup more for each key that it returns. At a past revision both also read what
+was created and deleted in their interval since (`replica.kv.range_index`), and nothing of what was written elsewhere.
 
 Writes may be applied between any two steps. The caller keeps the revision readable meanwhile: by `History.pinned`, or
 by running inside the command being applied. An empty ``last`` is the end of all keys. System keys are skipped unless
@@ -11,12 +11,12 @@ by running inside the command being applied. An empty ``last`` is the end of all
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import Final
 
 from sortedcontainers import SortedSet
 
 from .history import History
-from .index_log import LogPosition
 from .operations import SYSTEM_PREFIX, KeyValue, prefix_end
 from .steps import SCANNED_KEYS_PER_COST, Steps
 
@@ -46,7 +46,7 @@ def _spans(first: bytes, last: bytes, *, system: bool) -> list[tuple[bytes, byte
 
 def count(history: History, first: bytes, last: bytes, revision: int, *, system: bool = False) -> Steps[int]:
     """Count the keys of ``[first, last)`` at ``revision``."""
-    index, meter = history.index, history.meter
+    index = history.index
     yield from index.build()
     total = 0
     if revision < index.since:
@@ -54,22 +54,10 @@ def count(history: History, first: bytes, last: bytes, revision: int, *, system:
         while items := (yield from scan.items()):
             total += len(items)
         return total
-    spans = _spans(first, last, system=system)
-    position = LogPosition(revision)
-    while True:
-        history.index_queued_puts()
-        numbers, keys = index.log.read(position)
-        for low, high in spans:
-            total -= sum([1 if number > 0 else -1 for number in _inside(numbers, keys, low, high)])
-        if position.next_number == index.log.count:
-            total += sum([index.live.count(*span) for span in spans])
-            yield meter.take()
-            return total
-        yield meter.take()
-
-
-def _inside(numbers: list[int], keys: list[bytes], first: bytes, last: bytes) -> list[int]:
-    return [number for number, key in zip(numbers, keys, strict=True) if first <= key and (not last or key < last)]
+    history.index_queued_puts()
+    for span in _spans(first, last, system=system):
+        total += yield from index.count(*span, revision)
+    return total
 
 
 class Scan:
@@ -83,9 +71,8 @@ class Scan:
         self._reverse = reverse
         self._spans = _spans(first, last, system=system)[:: 1 if reverse else -1]
         """What is left to read; the last span is the current one."""
-        self._position = LogPosition(revision)
-        self._deleted: SortedSet | None = None
-        """Unread keys that may have existed at the revision and may be missing from the index."""
+        self._unindexed: SortedSet | None = None
+        """Keys that may have existed at the revision, and may have been deleted before the index was built."""
         self._begun = False
 
     def items(self, limit: int = 0) -> Steps[list[KeyValue]]:
@@ -120,18 +107,18 @@ class Scan:
             yield from index.build()
             yield from self._read_unindexed_changes()
         history.index_queued_puts()
-        while self._position.next_number < index.log.count:
-            numbers, keys = index.log.read(self._position)
-            self._remember([key for number, key in zip(numbers, keys, strict=True) if number < 0])
-            if self._position.next_number < index.log.count:
-                yield history.meter.take()
-                history.index_queued_puts()
         first, last = self._spans[-1]
-        keys = index.live.keys(first, last, limit, reverse=self._reverse)
-        if self._deleted:
-            deleted = self._deleted.irange(first, last or None, (True, False), self._reverse)
-            keys += [key for _, key in zip(range(limit), deleted, strict=False)]
-            keys = sorted(set(keys), reverse=self._reverse)[:limit]
+        reverse = self._reverse
+        keys = index.live.keys(first, last, limit, reverse=reverse)
+        if len(keys) == limit:
+            first, last = (keys[-1], last) if reverse else (first, keys[-1] + b"\x00")
+        # A key that is deleted from here on is among those already.
+        deleted = yield from index.deletions.keys_at(first, last, self._revision, limit, reverse=reverse)
+        if self._unindexed:
+            deleted += islice(self._unindexed.irange(first, last or None, (True, False), reverse), limit)
+        if deleted:
+            history.meter.records += (len(keys) + len(deleted)) // SCANNED_KEYS_PER_COST
+            keys = sorted({*keys, *deleted}, reverse=reverse)[:limit]
         return keys
 
     def _read_unindexed_changes(self) -> Steps[None]:
@@ -146,9 +133,9 @@ class Scan:
     def _remember(self, keys: list[bytes]) -> None:
         inside = [key for low, high in self._spans for key in keys if low <= key and (not high or key < high)]
         if inside:
-            if self._deleted is None:
-                self._deleted = SortedSet()
-            self._deleted.update(inside)
+            if self._unindexed is None:
+                self._unindexed = SortedSet()
+            self._unindexed.update(inside)
             self._history.meter.records += len(inside) // _SORTED_KEYS_PER_COST
 
     def _advance(self, keys: list[bytes], *, exhausted: bool) -> None:
@@ -185,8 +172,9 @@ def changed_since(history: History, first: bytes, last: bytes, revision: int) ->
     if now - revision > RECENT_CHANGES_MAX and revision >= index.since:
         size = yield from count(history, first, last, now)
         if size * SCANNED_KEYS_PER_COST < now - revision:
-            if (yield from _created_or_deleted_since(history, first, last, revision)):
-                return True
+            for span in _spans(first, last, system=False):
+                if (yield from index.deletions.any_after(*span, revision)):
+                    return True
             scan = Scan(history, first, last, now)
             while items := (yield from scan.items()):
                 if any(item.mod_revision > revision for item in items):
@@ -197,15 +185,5 @@ def changed_since(history: History, first: bytes, last: bytes, revision: int) ->
         writes, revision, skipped = history.changes_page(revision, skipped, now, CHANGES_PER_STEP)
         yield history.meter.take()
         if any(holds(first, last, key) for _, key in writes):
-            return True
-    return False
-
-
-def _created_or_deleted_since(history: History, first: bytes, last: bytes, revision: int) -> Steps[bool]:
-    log, position = history.index.log, LogPosition(revision)
-    while position.next_number < log.count:
-        _, keys = log.read(position)
-        yield history.meter.take()
-        if any(holds(first, last, key) for key in keys):
             return True
     return False

@@ -7,7 +7,17 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from replica.kv import garbage, history, history_records, index_log, key_index, range_index, range_view, ranges, steps
+from replica.kv import (
+    deletion_index,
+    garbage,
+    history,
+    history_records,
+    key_index,
+    range_index,
+    range_view,
+    ranges,
+    steps,
+)
 from replica.kv.batches import decode_results
 from replica.kv.machine import StateMachine
 from replica.kv.operations import AnyResult, DescribeLease, Failed, ListLeases, Range, ReadOperation, Transacted
@@ -29,7 +39,7 @@ def without_messages(result: AnyResult) -> AnyResult:
     return result
 
 
-BOUNDED = (garbage, history, index_log, key_index, range_index, range_view, ranges, history_records, steps)
+BOUNDED = (garbage, history, deletion_index, key_index, range_index, range_view, ranges, history_records, steps)
 
 TINY = {
     "CACHED_KEYS_MAX": 2,
@@ -46,6 +56,8 @@ TINY = {
     "UNCACHED_PUTS_MAX": 1,
     "BLOCK_BYTES_MAX": 1,
     "BLOCK_KEYS_MIN": 2,
+    "RECENT_REVISIONS_MAX": 2,
+    "SEARCHED_BLOCKS_MAX": 2,
     "CACHED_BYTES_MAX": 1,
     "DIRTY_BYTES_MAX": 8,
     "STEP_RECORDS": 2,

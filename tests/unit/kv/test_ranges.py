@@ -2,14 +2,15 @@
 
 import random
 
+import msgspec
 import pytest
 
 from replica.kv import (
+    deletion_index,
     evaluation,
     garbage,
     history,
     history_records,
-    index_log,
     key_index,
     range_index,
     range_view,
@@ -17,7 +18,7 @@ from replica.kv import (
     steps,
 )
 from replica.kv.features import SUPPORTED_LEVEL
-from replica.kv.layout import HISTORY, INDEX_LOG, META
+from replica.kv.layout import DELETED_BLOCKS, DELETED_DIRECTORY, HISTORY, INDEX_BLOCKS, INDEX_DIRECTORY, INDEX_LOG, META
 from replica.kv.long_keys import LongKeyStore
 from replica.kv.machine import StateMachine
 from replica.kv.memory import MemoryStore
@@ -51,6 +52,8 @@ TINY = {
     "RECENT_CHANGES_MAX": 8,
     "BLOCK_BYTES_MAX": 1,
     "BLOCK_KEYS_MIN": 3,
+    "RECENT_REVISIONS_MAX": 3,
+    "SEARCHED_BLOCKS_MAX": 3,
     "CACHED_BYTES_MAX": 2000,
     "DIRTY_BYTES_MAX": 2000,
     "RECORD_BYTES_MAX": 40,
@@ -63,7 +66,17 @@ TINY = {
 
 @pytest.fixture
 def tiny(monkeypatch):
-    for module in (garbage, history, index_log, key_index, range_index, range_view, ranges, history_records, steps):
+    for module in (
+        garbage,
+        history,
+        deletion_index,
+        key_index,
+        range_index,
+        range_view,
+        ranges,
+        history_records,
+        steps,
+    ):
         for name, value in TINY.items():
             if hasattr(module, name):
                 monkeypatch.setattr(module, name, value)
@@ -118,6 +131,23 @@ class Model:
             self.states.append(state)
             self.touched.append(touched)
         return seen
+
+
+def make_index_stale(machine):
+    """As if a release without the index had written the last checkpoint."""
+    machine.store.put(META, b"index", b"\x93\x00\x00\x00")
+
+
+def make_index_legacy(machine):
+    """As if release 0.4.0 had written the last checkpoint. It leaves the tables of deletions as it found them."""
+    store, decode, encode = machine.store, msgspec.msgpack.decode, msgspec.msgpack.encode
+    if machine.history.index.ready:
+        for key, data in list(store.scan(INDEX_DIRECTORY, b"", b"")):
+            if len(entry := decode(data)) > 2:
+                store.put(INDEX_DIRECTORY, key, encode(entry[:2]))
+                store.put(INDEX_BLOCKS, key, encode(decode(store.get(INDEX_BLOCKS, key))[0]))
+        store.put(INDEX_LOG, bytes(16), encode([[1], [b"k"]]))
+        store.put(META, b"index", encode([machine.revision, 0, 1]))
 
 
 class InterleavedMachine:
@@ -213,14 +243,13 @@ class InterleavedMachine:
             commit_manifest(self.storage, task.manifest)
             self.storage.snapshot_taken(task.manifest)
         else:
-            self.restart(stale=rng.random() < 0.5)
+            self.restart(rng.choice([None, None, make_index_stale, make_index_legacy]))
         self.background()
 
-    def restart(self, *, stale):
-        """With ``stale``, as if a release without the index had written the last checkpoint."""
+    def restart(self, rewrite):
         self.machine.checkpoint()
-        if stale:
-            self.machine.store.put(META, b"index", b"\x93\x00\x00\x00")
+        if rewrite is not None:
+            rewrite(self.machine)
         self.storage.close()
         self.storage = opened(self.path)
         self.load()
@@ -320,6 +349,86 @@ def test_paging_ten_times_the_keys_reads_at_most_twelve_times_the_records(count)
     assert records_of_paging(10 * count) <= 12 * records_of_paging(count)
 
 
+def cost_after_unrelated_writes(uploads, operation, *, reopen):
+    """The cost of a read of 200 keys, at a revision before other clients created and deleted keys on both sides."""
+    replica, store = filled(200)
+    replica.do(Delete(b"k/0000007"), Put(b"k/0000007+", b""))
+    for start in range(0, uploads, 500):
+        keys = [b"%s/%02d/%07d" % (side, n % 30, n) for n in range(start, start + 500) for side in (b"a", b"z")]
+        replica.do(*(Put(key, b"") for key in keys))
+        replica.do(*map(Delete, keys[::3]))
+    if reopen:
+        replica.restart()
+    replica.machine.query([Get(b"k/")])
+    store.take()
+    metered = sum(replica.machine.query_steps([operation]))
+    counts = store.take()
+    assert replica.machine.query([operation])[0].count == (operation.limit or 200)
+    return metered, counts["records"], counts["bytes"] // steps.COST_BYTES
+
+
+@pytest.mark.parametrize("uploads", [1000, pytest.param(20_000, marks=pytest.mark.slow)])
+@pytest.mark.parametrize(
+    ("options", "reopen"),
+    [({"limit": 50}, False), ({"limit": 50, "reverse": True}, True), ({"count_only": True}, True)],
+    ids=["page", "reverse page after a restart", "count after a restart"],
+)
+def test_ten_times_the_unrelated_writes_at_most_double_the_cost_of_a_past_range(uploads, options, reopen):
+    operation = Range(b"k/", b"k0", revision=200, **options)
+    few, many = (cost_after_unrelated_writes(count, operation, reopen=reopen) for count in (uploads, 10 * uploads))
+    assert all(later <= 2 * earlier for earlier, later in zip(few, many, strict=True)), (few, many)
+    assert many[0] < 100
+
+
+def test_a_past_count_skips_the_blocks_that_gained_few_keys():
+    replica, store = filled(10_000)
+    replica.do(*(Put(b"k/%07d+" % number, b"") for number in range(0, 10_000, 100)))
+    replica.restart()
+    result, cost = cost_of(replica, store, Range(b"k/", b"k0", count_only=True, revision=10_000))
+    assert result.count == 10_000
+    assert cost["records"] <= 2
+
+
+def test_a_past_range_skips_the_deletions_before_its_revision():
+    replica, store = filled(5000)
+    replica.do(DeleteRange(b"k/0000005", b"k/0004995"), Delete(b"k/0004999"))
+    replica.restart()
+    result, cost = cost_of(replica, store, Range(b"k/", b"k0", revision=5001))
+    assert (result.count, cost["history"]) == (10, 10)
+    assert cost["records"] <= 13
+
+
+def test_compaction_keeps_the_index_of_deletions_bounded_while_every_block_gets_new_ones():
+    replica, store = filled(0)
+    sizes = []
+    for round_ in range(12):
+        keys = [b"%03d/%02d" % (number, round_) for number in range(500)]
+        compacted = replica.machine.revision
+        replica.do(*(Put(key, b"") for key in keys))
+        replica.do(DeleteRange(b"", b""), Compact(compacted))
+        replica.machine.commit()
+        sizes.append(len(replica.machine.history.index.deletions.entries))
+    assert max(sizes) <= 1000
+
+
+def test_the_live_keys_of_the_last_release_are_adopted_without_reading_the_history():
+    replica, store = filled(2000)
+    replica.do(Delete(b"k/0000001"))
+    replica.machine.checkpoint()
+    make_index_legacy(replica.machine)
+    replica.machine.reload()
+    result, cost = cost_of(replica, store, Range(b"", b"", count_only=True))
+    assert (result.count, cost["history"], store.count(INDEX_LOG)) == (1999, 0, 0)
+    assert replica.one(Range(b"", b"", count_only=True, revision=2000)).count == 2000
+
+
+def test_an_index_that_the_last_release_had_begun_to_rebuild_is_not_trusted():
+    replica, store = filled(2000)
+    store.delete(INDEX_DIRECTORY, store.seek_before(INDEX_DIRECTORY, b"")[0])
+    replica.machine.reload()
+    assert replica.one(Range(b"", b"", count_only=True)).count == 2000
+
+
 def test_a_count_reads_no_values_at_any_revision():
     replica, store = filled(5000)
     replica.do(DeleteRange(b"k/0001000", b"k/0003000"), Put(b"k/new", b""))
@@ -388,7 +497,7 @@ def test_every_step_of_long_work_is_bounded_in_records_and_bytes(count, value):
         largest = largest_step(store, work)
         assert largest["records"] <= 512, name
         assert largest["bytes"] <= 4 << 20, name
-    assert (store.count(HISTORY), store.count(INDEX_LOG)) == (0, 0)
+    assert [store.count(table) for table in (HISTORY, DELETED_BLOCKS, DELETED_DIRECTORY)] == [0, 0, 0]
 
 
 def test_a_pinned_revision_outlives_its_compaction_and_is_collected_afterwards():
