@@ -35,6 +35,29 @@ def _calls(saved: Saved, cases: Sequence[str]) -> str:
     return table(("call", "speed-up", "Synod, MLflow: median ms", *_TIMES_HEADER), rows)
 
 
+def organisation(saved: Saved) -> str:
+    """Tabulate the trainings that each server sustains, and what its searches cost."""
+    sides = [saved.output["sides"][side] for side in ("Synod", "MLflow")]
+    sustained = [[each for each in side["periods"] if each["trainings"] == side["sustained"]] for side in sides]
+    failed = [[each["trainings"] for each in side["periods"] if not each["sustained"]] for side in sides]
+    at_most = {
+        "search at that load, p50 ms": "search_p50_ms",
+        "search at that load, p99 ms": "search_p99_ms",
+        "upload at that load, p99 ms": "upload_p99_ms",
+        "cores used at that load": "cores",
+    }
+    rows = [
+        ("most trainings sustained", *(side["sustained"] for side in sides)),
+        ("fewest trainings not sustained", *(min(counts, default=None) for counts in failed)),
+        *((label, *(best[0][name] if best else None for best in sustained)) for label, name in at_most.items()),
+        ("HTTP server's peak memory, MB", *(side["server_peak_mb"] for side in sides)),
+        ("the first 105 searches after its start, s", *(side["warm_up_s"] for side in sides)),
+        *((f"CPU ms: {name}", *(side["search_cpu_ms"][name] for side in sides)) for name in sides[0]["search_cpu_ms"]),
+    ]
+    verdict = "\n\nVerdict: both systems returned the same runs, and neither lost an acknowledged point."
+    return table(("", "Synod", "MLflow"), rows) + verdict
+
+
 def mlflow(saved: Saved) -> str:
     """Tabulate MLflow's client on both servers."""
     return _calls(saved, list(saved.output["cases"])) + _SAME_RUNS

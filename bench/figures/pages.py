@@ -13,7 +13,7 @@ from bench.figures.saved import Saved
 
 PAGES: Final = ("README.md", "docs/reference/performance.md", "docs/reference/study.md")
 PICTURES: Final = {
-    "docs/images/headline.png": (plots.headline, "mlflow"),
+    "docs/images/headline.png": (plots.headline, "organisation"),
     "docs/images/failover.png": (plots.failover, "faults"),
 }
 NOT_MEASURED: Final = "Not measured."
@@ -22,6 +22,7 @@ TABLES: Final[dict[str, Callable[..., str]]] = {
     "etcd": suite_tables.like_for_like,
     "own-client": suite_tables.own_client,
     "leaderless": suite_tables.leaderless,
+    "organisation": micro_tables.organisation,
     "mlflow": micro_tables.mlflow,
     "run-table": micro_tables.run_table,
     "traces": micro_tables.traces,
@@ -47,7 +48,7 @@ TABLES: Final[dict[str, Callable[..., str]]] = {
 SOURCES: Final = {
     "regions": ("calibration", "regions"),
     "advice": ("team-wan3", "serving-wan3", "team-offices"),
-    "headline": ("mlflow",),
+    "headline": ("organisation",),
     "failover": ("faults",),
     "summary": ("etcd", "own-client", "faults", "keys"),
 }
@@ -126,16 +127,13 @@ def _provenance(saved: Mapping[str, Saved], *, mixed: bool) -> str:
 
 
 def _headline(saved: Saved) -> str:
-    speedups = micro_tables.speedups(saved).values()
-    first_ms = [
-        max(sides[side]["first_ms"] for sides in saved.output["cases"].values()) for side in ("Synod", "MLflow")
-    ]
+    output = saved.output
+    own, other = (numbers(output["sides"][side]["sustained"]) for side in ("Synod", "MLflow"))
     return (
-        "![The time of each call of MLflow's client, on Synod and on MLflow's server](docs/images/headline.png)\n\n"
-        f"With one client on one machine, these calls are {min(speedups):.1f} to {max(speedups):.1f} times as fast on "
-        f"Synod once its cache is warm.\nThe slowest first call took {first_ms[0] / 1000:.1f} s, and "
-        f"{first_ms[1] / 1000:.1f} s on MLflow's server "
-        "([method and limits](docs/reference/performance.md#beside-mlflow))."
+        "![Search latency as trainings are added, on Synod and on MLflow's server](docs/images/headline.png)\n\n"
+        f"On one small machine, Synod sustained {own} live trainings with searches under a second. MLflow's server\n"
+        f"on PostgreSQL sustained {other} "
+        "([method and limits](docs/reference/performance.md#live-trainings-and-searches))."
     )
 
 

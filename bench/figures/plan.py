@@ -48,6 +48,13 @@ def _advice(workload: str, topology: str, *protocols: str, users: int = 3) -> Me
 
 
 PLAN: Final = (
+    Measurement(
+        "organisation",
+        480,
+        f"{_METADATA} organisation --runs 5000 --mlflow PYTHON --json",
+        "--runs 20 --first 10 --seconds 2 --interval 2",
+        ("MLflow", "PostgreSQL"),
+    ),
     _mlflow("mlflow", 80, "mlflow --runs 10000 --repetitions 7"),
     Measurement(
         "etcd", 230, _suite("gateway", "page", "count", "get", "cas", "put") + " --seconds 1.5", _ONCE, ("etcd", "Go")

@@ -2,37 +2,38 @@
 
 from __future__ import annotations
 
+from operator import itemgetter
 from typing import Final
 
 from bench.figures.saved import Saved
-from bench.report.formatting import number
 from bench.report.style import figure, render, thousands
 
 BLUE: Final = "#0072b2"
 GREY: Final = "#a9b0b8"
+DARK_GREY: Final = "#5b636b"
 
 
 def headline(saved: Saved) -> bytes:
-    """Draw every measured call of MLflow's client on both servers."""
-    cases = saved.output["cases"]
-    series = (
-        ("Synod", "Synod, three replicas", BLUE, -0.2),
-        ("MLflow", "mlflow server, one worker, on PostgreSQL", GREY, 0.2),
-    )
-    with figure(8, 4.4) as (fig, grid):
-        fig.set_layout_engine("constrained", w_pad=0.2, h_pad=0.1)
+    """Draw the latency of searches against the number of live trainings, on both servers."""
+    output = saved.output
+    series = (("Synod", "Synod, three replicas", BLUE), ("MLflow", "mlflow server on PostgreSQL", DARK_GREY))
+    with figure(8, 4) as (fig, grid):
         axes = grid[0][0]
-        for side, label, colour, offset in series:
-            shares = [100 * sides[side]["median_ms"] / sides["MLflow"]["median_ms"] for sides in cases.values()]
-            bars = axes.barh([row + offset for row in range(len(cases))], shares, 0.38, color=colour, label=label)
-            axes.bar_label(bars, [f"{number(sides[side]['median_ms'])} ms" for sides in cases.values()], padding=3)
-        axes.set_yticks(range(len(cases)), [case if case.startswith("log_") else f"search: {case}" for case in cases])
-        axes.invert_yaxis()
-        axes.margins(x=0.15, y=0.02)
-        axes.grid(visible=False)
-        axes.set_xlabel("median time of a repeated call, % of MLflow's (shorter is better)")
-        fig.suptitle(f"MLflow's own client, on a store of {saved.output['runs']:,} runs", fontweight="bold")
-        fig.legend(loc="outside lower center", ncols=2)
+        for side, label, colour in series:
+            periods = sorted(output["sides"][side]["periods"], key=itemgetter("trainings"))
+            drawn = [period for period in periods if period["search_p99_ms"]]
+            points = [(period["trainings"], period["search_p99_ms"]) for period in drawn]
+            axes.plot(*zip(*points, strict=True), color=colour, label=label)
+            for period, point in zip(drawn, points, strict=True):
+                axes.plot(*point, "o" if period["sustained"] else "x", color=colour)
+        axes.plot([], [], "x", color="black", label="not sustained")
+        axes.axhline(1000, color=GREY, linestyle="--")
+        axes.set(yscale="log", xlim=(0, None), ylabel="search, p99 ms")
+        axes.set_xlabel(f"live trainings, each uploading 30 metrics every {output['interval_s']:g} s")
+        for axis in (axes.xaxis, axes.yaxis):
+            axis.set_major_formatter(thousands)
+        fig.suptitle(f"Searching {output['runs']:,} runs of 200 parameters while trainings write", fontweight="bold")
+        fig.legend(loc="outside lower center", ncols=3)
     return render(fig, "png")
 
 

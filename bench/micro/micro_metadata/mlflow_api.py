@@ -9,39 +9,22 @@ from __future__ import annotations
 import argparse
 import asyncio
 import json
-import random
 import statistics
 import subprocess
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack, suppress
-from functools import partial
-from itertools import islice
 from pathlib import Path
 from typing import Any, Final
 
 import msgspec
 
 from bench.micro.micro_metadata.cluster import temporary_cluster
-from bench.micro.micro_metadata.console_search import WRITERS, console_server
+from bench.micro.micro_metadata.console_search import console_server
 from bench.micro.micro_metadata.databases import PostgreSQLUnavailable, postgresql, servers
 from bench.micro.micro_metadata.mlflow_server import mlflow_environment, mlflow_server
 from bench.micro.micro_metadata.scale import log
+from bench.micro.micro_metadata.stored_runs import fill_postgresql, fill_synod, small_runs
 from deploy import Cluster
-from replica.client import connect_async
-from replica.metadata import AsyncMetadata
-from replica.metadata.identifiers import default_artifact_uri
-from replica.metadata.mlflow import MlflowStore
-from replica.metadata.mlflow.entities import ACTIVE, RunInfo
-from replica.metadata.mlflow.mapping import RUN_NAME_TAG, run_fields
-from replica.metadata.model import RUN_TYPE, SERIAL_BITS, Execution, Point
-from replica.metadata.objects.params import write_params
-from replica.metadata.objects.spellings import parse_param
-from replica.metadata.storage.transaction import TransactionBuilder
-
-START_MS: Final = 1_700_000_000_000
-
-TRANSACTION_RUNS: Final = 9
-"""Runs that one transaction of the initial load holds."""
 
 CASES: Final[Mapping[str, tuple[str, int, dict[str, Any]]]] = {
     "log_metric": ("log_metric", 50, {}),
@@ -94,8 +77,8 @@ def measure(options: argparse.Namespace) -> tuple[dict[str, Any], str, bool]:
             raise SystemExit(f"PostgreSQL cannot be started: {error}") from None
         uri = f"postgresql+psycopg2:///?{database.replace(' ', '&')}"
         reference = stack.enter_context(mlflow_server(options.mlflow, uri, directory))
-        fill_postgresql(database, options.runs)
-        asyncio.run(fill_synod(endpoints, options.runs))
+        fill_postgresql(database, small_runs(options.runs))
+        asyncio.run(fill_synod(endpoints, small_runs(options.runs)))
         console = stack.enter_context(console_server(endpoints))
         replicas = [each.process for each in Cluster.open(directory / "cluster").layout.replicas if each.process]
         sides: dict[str, tuple[str, Callable[[], Iterable[int]]]] = {
@@ -154,75 +137,6 @@ def run_rounds(
                     log(f"the servers gave different results for {case!r}")
                     same = False
     return timings, same
-
-
-def _runs(count: int) -> Iterator[tuple[RunInfo, dict[str, float], dict[str, str]]]:
-    """Yield the attributes, metrics and parameters of each run."""
-    rng = random.Random(1)
-    for number in range(count):
-        run_id = f"f{rng.getrandbits(124):031x}"
-        info = RunInfo(
-            run_id=run_id,
-            run_name=f"run-{number}",
-            experiment_id="0",
-            user_id="bench",
-            status="FINISHED",
-            start_time=START_MS + number,
-            end_time=START_MS + number + 1000,
-            artifact_uri=default_artifact_uri("0", run_id),
-            lifecycle_stage=ACTIVE,
-        )
-        params = {"lr": str(rng.choice((0.1, 0.01))), "opt": rng.choice(("adam", "sgd", "lion")), "seed": str(number)}
-        yield info, {name: rng.random() for name in ("loss", "acc", "f1")}, params
-
-
-async def fill_synod(endpoints: str, count: int) -> None:
-    async with connect_async(endpoints, timeout_s=60.0) as connection:
-        store = MlflowStore(AsyncMetadata(connection), "")
-        backend, experiment = store.metadata.backend, await store.experiments.ensure("0")
-        await backend.types.define_built_in(RUN_TYPE)
-        left = _runs(count)
-
-        async def build(batch: list[tuple[RunInfo, dict[str, float], dict[str, str]]], txn: TransactionBuilder) -> None:
-            typedef = await backend.types.type_in(txn, "execution", RUN_TYPE)
-            for info, metrics, params in batch:
-                identity = typedef.number << SERIAL_BITS | await backend.db.serial()
-                await backend.writer.create(txn, typedef, Execution(id=identity, type=RUN_TYPE, **run_fields(info)))
-                await backend.writer.link(txn, "member", identity, experiment.id)
-                write_params(backend.db, txn, identity, {name: parse_param(text) for name, text in params.items()})
-                await store.metadata.backend.appender.write_distinct(
-                    txn, identity, {name: [Point(0, metrics[name], START_MS)] for name in metrics}
-                )
-
-        async def write() -> None:
-            while batch := list(islice(left, TRANSACTION_RUNS)):
-                await backend.db.transact("import", partial(build, batch))
-
-        await asyncio.gather(*(write() for _ in range(WRITERS)))
-        await backend.merger.merge_all()
-        log(f"{count} runs are in Synod")
-
-
-def fill_postgresql(database: str, count: int) -> None:
-    import psycopg  # an extra
-
-    attributes = "run_uuid, name, experiment_id, user_id, status, start_time, end_time, artifact_uri, lifecycle_stage"
-    point = "run_uuid, key, value, timestamp, step, is_nan"
-    tables: dict[str, list[tuple[Any, ...]]] = {f"runs ({attributes})": [], "params (run_uuid, key, value)": []}
-    tables |= {"tags (run_uuid, key, value)": [], f"metrics ({point})": []}
-    runs, param_rows, tags, points = tables.values()
-    tables[f"latest_metrics ({point})"] = points
-    for info, metrics, params in _runs(count):
-        runs.append((info.run_id, *msgspec.structs.astuple(info)[2:]))
-        param_rows += [(info.run_id, *each) for each in params.items()]
-        tags.append((info.run_id, RUN_NAME_TAG, info.run_name))
-        points += [(info.run_id, *each, START_MS, 0, False) for each in metrics.items()]
-    with psycopg.connect(database, autocommit=True) as connection:
-        for table, rows in tables.items():
-            with connection.cursor().copy(f"COPY {table} FROM STDIN".encode()) as copy:
-                for row in rows:
-                    copy.write_row(row)
-        connection.execute("VACUUM ANALYZE")
 
 
 def process_family(pid: int) -> list[int]:

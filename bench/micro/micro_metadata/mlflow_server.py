@@ -30,12 +30,14 @@ def mlflow_environment() -> dict[str, str]:
 
 
 @contextmanager
-def mlflow_server(python: str, database: str, directory: Path, *options: str) -> Iterator[Server]:
-    """Run a server with one worker on a free port. Its artifacts and its log go to ``directory``."""
+def mlflow_server(
+    python: str, database: str, directory: Path, *options: str, workers: int | None = 1
+) -> Iterator[Server]:
+    """Run a server on a free port, with its artifacts and log in ``directory``. No ``workers`` is MLflow's default."""
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
-    command = [python, "-m", "mlflow", "server", "--backend-store-uri", database, "--port", str(port), "--workers", "1"]
-    command += options
+    command = [python, "-m", "mlflow", "server", "--backend-store-uri", database, "--port", str(port), *options]
+    command += ["--workers", str(workers)] if workers else []
     log = directory / "mlflow.log"
     with (
         log.open("w") as output,

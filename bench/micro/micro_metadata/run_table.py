@@ -18,8 +18,9 @@ from typing import Any
 
 from bench.micro.micro_metadata.cluster import temporary_cluster
 from bench.micro.micro_metadata.databases import PostgreSQLUnavailable, postgresql, servers
-from bench.micro.micro_metadata.mlflow_api import Timing, cpu_times, fill_postgresql, fill_synod, process_family
+from bench.micro.micro_metadata.mlflow_api import Timing, cpu_times, process_family
 from bench.micro.micro_metadata.mlflow_server import mlflow_environment, mlflow_server
+from bench.micro.micro_metadata.stored_runs import fill_postgresql, fill_synod, small_runs
 from deploy import Cluster
 from replica.metadata.fluent import runs
 
@@ -40,8 +41,8 @@ def measure(options: argparse.Namespace) -> tuple[dict[str, Any], str, bool]:
             raise SystemExit(f"PostgreSQL cannot be started: {error}") from None
         uri = f"postgresql+psycopg2:///?{database.replace(' ', '&')}"
         server = stack.enter_context(mlflow_server(options.mlflow, uri, directory))
-        fill_postgresql(database, options.runs)
-        asyncio.run(fill_synod(endpoints, options.runs))
+        fill_postgresql(database, small_runs(options.runs))
+        asyncio.run(fill_synod(endpoints, small_runs(options.runs)))
         command, pipe = [options.mlflow, "-P", str(Path(__file__).with_name("mlflow_client.py"))], subprocess.PIPE
         client = stack.enter_context(
             subprocess.Popen(command, cwd=directory, env=mlflow_environment(), stdin=pipe, stdout=pipe, text=True)

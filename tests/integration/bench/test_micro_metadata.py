@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from bench.micro.micro_metadata import append, compare
+from bench.micro.micro_metadata import append, compare, organisation, organisation_load
 from bench.micro.micro_metadata.databases import PostgreSQLUnavailable
 
 
@@ -66,3 +66,21 @@ def test_appended_points_are_read_back():
     assert figures["as_a_training"]["points"] > 0
     assert figures["in_batches"]["points"] > 0
     assert "| lost |" in table
+
+
+@pytest.mark.heavy
+def test_the_soak_test_finds_every_point_and_notices_a_missing_one(monkeypatch):
+    run = organisation_load.Load.run
+
+    def run_and_acknowledge_one_more(load, schedule, *, searching=True):
+        load.acknowledged_points += searching
+        return run(load, schedule, searching=searching)
+
+    monkeypatch.setattr(organisation_load.Load, "run", run_and_acknowledge_one_more)
+    monkeypatch.setattr(organisation, "COST_ROUNDS", 1)
+    arguments = "--runs 4 --trainings 4 --native 2 --tokens 2 --seconds 0.5 --interval 60"
+    figures, table, good = run_benchmark(organisation, arguments.split())
+    result = figures["sides"]["Synod"]
+    assert (result["points"], result["lost"], result["periods"][0]["errors"]) == (2 * 4 * 30 + 1, 1, [])
+    assert not good
+    assert "1 of 241 points lost" in table

@@ -1,9 +1,13 @@
 """Tests of the workloads of the metadata benchmarks."""
 
 from collections import Counter
+from contextlib import suppress
 from itertools import islice
 
+import pytest
+
 from bench.micro.micro_metadata.databases import SQLite
+from bench.micro.micro_metadata.organisation import candidates
 from bench.micro.micro_metadata.scale import LAYER, fill
 from bench.micro.micro_metadata.workload import metadata_mix, steps
 from replica.client import connect_async
@@ -50,3 +54,14 @@ def test_the_sql_workload_counts_what_it_stores(tmp_path):
     assert database.audit() == dict(made)
     assert made["runs"] == len(runs)
     database.close()
+
+
+@pytest.mark.parametrize("capacity", [0, 1, 70, 250, 999, 4100, 10_000])
+def test_the_search_for_the_most_trainings_ends_within_a_fifth_of_the_capacity(capacity):
+    search = candidates(250, 5000)
+    tried = [next(search)]
+    with suppress(StopIteration):
+        while True:
+            tried.append(search.send(tried[-1] <= capacity))
+    assert len(tried) == len(set(tried)) <= 10
+    assert min(capacity, 5000) / 1.2 <= max((count for count in tried if count <= capacity), default=0) <= 5000
