@@ -35,10 +35,10 @@ def on(target: ClusterTarget, *, keep_s: float | None, keep_revisions: int | Non
 
     A revision stays readable while either bound keeps it. Existing revisions count as written now.
     """
-    if not force and _has_old_metadata(target):
+    if not force and (prefixes := _old_metadata_prefixes(target)):
         raise click.ClickException(
-            "compaction would remove the history of the metadata's objects; nothing was changed. "
-            "Run `synod md upgrade` first, which preserves it, or pass --force"
+            f"compaction would remove the history of the metadata under {', '.join(map(repr, prefixes))}; nothing was "
+            "changed. First run `synod md upgrade` with each as --prefix, which preserves it, or pass --force"
         )
     _record(target, Retention(keep_s or (0.0 if keep_revisions else DEFAULT_KEEP_S), keep_revisions or 0))
     click.echo("automatic compaction is on")
@@ -63,11 +63,12 @@ def _record(target: ClusterTarget, policy: Retention) -> None:
         admin.set_retention(address, policy.keep_s, policy.keep_revisions, access=target.credentials())
 
 
-def _has_old_metadata(target: ClusterTarget) -> bool:
-    """Return True if the default prefix holds a metadata store whose history is only in old revisions."""
+def _old_metadata_prefixes(target: ClusterTarget) -> list[str]:
+    """Return the prefixes of the metadata stores whose history is only in old revisions."""
     from deploy.embedded_stores import find_store
     from replica.client import SynodError, connect
     from replica.metadata import Metadata
+    from replica.metadata.storage.discovery import find_prefixes
     from replica.metadata.storage.keys import Keys
     from replica.teams import environment_prefix
 
@@ -82,8 +83,11 @@ def _has_old_metadata(target: ClusterTarget) -> bool:
             tls_key=access.key,
             token=access.token,
         ) as store:
-            prefix = environment_prefix()
-            exists = store.get(Keys(prefix).layout) is not None
-            return exists and "history" in Metadata(store, prefix=prefix).upgrade(dry_run=True).steps
+            return [
+                prefix
+                for prefix in sorted({environment_prefix(), *store.call(find_prefixes)})
+                if store.get(Keys(prefix).layout) is not None
+                and "history" in Metadata(store, prefix=prefix).upgrade(dry_run=True).steps
+            ]
     except SynodError as error:
         raise click.ClickException(f"cannot check the metadata's layout: {error}") from None

@@ -73,6 +73,19 @@ async def test_an_existing_store_reports_its_reclaimable_space_and_is_compacted_
         await eventually(lambda: state_of(node).compacted == state_of(node).revision - 1, "a compaction")
 
 
+def test_compaction_is_refused_while_a_store_under_any_prefix_would_lose_its_history(tmp_path):
+    url = f"file:{tmp_path / 'store'}"
+    with connect(url) as store:
+        for prefix in ("md/", "vision/"):
+            Metadata(store, prefix=prefix).define_type("Model")
+        store.put("vision/layout", "2")
+    refused = CliRunner().invoke(main, ["retention", "on", "--endpoints", url])
+    assert refused.exit_code == 1
+    assert "under 'vision/';" in refused.output
+    assert CliRunner().invoke(main, ["md", "upgrade", "--endpoints", url, "--prefix", "vision/"]).exit_code == 0
+    assert CliRunner().invoke(main, ["retention", "on", "--endpoints", url]).exit_code == 0
+
+
 async def test_a_store_that_imports_another_loses_its_initial_policy(tmp_path):
     async with nodes(tmp_path, 1, compaction__initial_keep_s=3600) as cluster:
         await cluster.start()
