@@ -444,7 +444,11 @@ class Data:
         A package applies its splits and adds the columns of its annotations, or raises `WrongKey`.
         """
         if not self._file_joins:
-            return self._unjoined_files(transform)
+            files = self._unjoined_files(transform)
+            with suppress(NotATable, MissingLibrary):
+                if self._split is None and len(splits := self._base._split_files) > 1:
+                    files.mixed_splits = tuple(splits)
+            return files
         from replica.datasets.content.packages import apply
 
         files = self._unjoined_files(None)

@@ -7,6 +7,7 @@ among its workers. Nothing here imports PyTorch.
 from __future__ import annotations
 
 import ctypes
+import logging
 import multiprocessing
 import operator
 import os
@@ -27,12 +28,16 @@ from replica.extras import extra
 
 Transform = Callable[[dict[str, Any]], Any]
 
+_log = logging.getLogger("synod.datasets")
+
 
 class Samples(ABC):
     """A sequence of samples that can be pickled and used in forked children."""
 
     _last_start = -1
     """The first index of the last access."""
+    mixed_splits: tuple[str, ...] = ()
+    """The names of the splits, if the samples are those of several."""
 
     @abstractmethod
     def __len__(self) -> int: ...
@@ -94,7 +99,7 @@ class Samples(ABC):
         world_size: int | None = None,
         remainder: Literal["keep", "drop", "pad"] = "keep",
     ) -> Shard:
-        """Return this rank's share of the samples.
+        """Return this rank's share of the samples. Logs a warning if they are the files of several splits.
 
         Args:
             seed: shuffles the samples if given. All ranks must use the same seed.
@@ -106,6 +111,9 @@ class Samples(ABC):
         if (rank is None) != (world_size is None):
             raise ValueError("give both rank and world_size, or neither")
         rank, world_size = _distributed() if rank is None or world_size is None else (rank, world_size)
+        if self.mixed_splits:
+            splits = ", ".join(self.mixed_splits)
+            _log.warning("this shard mixes the splits %s; for a training, select one with split(NAME)", splits)
         return Shard(self, seed, rank, world_size, remainder)
 
 

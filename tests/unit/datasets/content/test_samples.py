@@ -65,6 +65,15 @@ def test_files_are_accessible_by_index_and_by_split(directory):
     assert sorted(data.split("train").by_file(transform=itemgetter("content")).shard(seed=1)) == [b"c", b"d"]
 
 
+@pytest.mark.parametrize("labels", [True, False])
+def test_a_shard_of_the_files_of_several_splits_warns(directory, caplog, labels):
+    data = directory({"train/cat/1.png": "c", "train/dog/2.png": "d", "test/cat/3.png": "t"}, labels=labels)
+    caplog.clear()
+    assert (len(data), len(data.split("train").shard()), caplog.messages) == (3, 2, [])
+    assert (len(data.shard()), len(data.by_file(transform=len).shard())) == (3, 3)
+    assert ["mixes the splits" in message for message in caplog.messages] == [True, True]
+
+
 @pytest.mark.parametrize("world_size", [1, 3, 120])
 def test_shards_cover_every_row_once_or_have_equal_lengths(data, world_size):
     def shards(remainder):
