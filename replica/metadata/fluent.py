@@ -62,6 +62,11 @@ def connect_async(url: str | None = None, **options: Unpack[OptionFields]) -> As
     return AsyncStore(_url(url), make_options(_options(options)))
 
 
+def environment_connection() -> tuple[str, OptionFields]:
+    """Return the URL and the options that `connect` uses when it is given none."""
+    return _url(None), _options({})
+
+
 def _url(url: str | None) -> str:
     found = url if url is not None else os.environ.get("SYNOD_ENDPOINTS") or LOCAL_URL
     # Use an absolute path, so that workers and `synod md sync` find the same store from another environment.

@@ -251,9 +251,18 @@ class SynodBackend(BaseJournalBackend, BaseJournalSnapshot):
                 time.sleep(PAUSE_S)
 
 
-def storage(url: str, *, name: str = "optuna", patience_s: float = RETRY_TIMEOUT_S) -> JournalStorage:
-    """Return a storage for ``optuna.create_study(storage=...)`` on the cluster at ``url``."""
-    return JournalStorage(SynodBackend(url, name=name, patience_s=patience_s))
+def storage(url: str | None = None, *, name: str = "optuna", patience_s: float = RETRY_TIMEOUT_S) -> JournalStorage:
+    """Return a storage for ``optuna.create_study(storage=...)`` on the cluster at ``url``.
+
+    Without ``url``, the endpoints and the credentials come from the environment, as for `synod.connect`. With one, no
+    credentials are sent; `SynodBackend` takes them.
+    """
+    options: OptionFields = {}
+    if url is None:
+        from replica.metadata.fluent import environment_connection
+
+        url, options = environment_connection()
+    return JournalStorage(SynodBackend(url, name=name, patience_s=patience_s, options=options))
 
 
 def _parts(records: list[str], nonce: int) -> list[Batch]:

@@ -150,3 +150,12 @@ def test_a_storage_is_made_from_a_url() -> None:
     study = optuna.create_study(storage=storage_at("memory:"))
     study.optimize(lambda trial: trial.suggest_float("x", 0, 1), n_trials=3)
     assert len(study.trials) == 3
+
+
+def test_a_storage_without_a_url_takes_endpoints_and_credentials_from_the_environment(cluster, monkeypatch) -> None:
+    monkeypatch.setenv("SYNOD_ENDPOINTS", ",".join(cluster.endpoints))
+    optuna.create_study(storage=storage_at(name="environment"), study_name="s")
+    assert optuna.get_all_study_names(storage_at(",".join(cluster.endpoints), name="environment")) == ["s"]
+    monkeypatch.setenv("SYNOD_TOKEN", "secret")
+    assert storage_at()._backend._options.token == "secret"
+    assert not storage_at("memory:")._backend._options.token
