@@ -1,5 +1,5 @@
 site_name: Synod
-site_description: A replicated key-value store with pluggable consensus, a benchmark lab, and an ML metadata store
+site_description: A replicated key-value store with pluggable consensus, its benchmark lab, and an ML metadata store on top
 site_dir: build/site
 use_directory_urls: false # the built site also works from the file system
 strict: true
@@ -61,6 +61,7 @@ nav:
           - how-to/production.md
           - how-to/members.md
           - how-to/backup.md
+          - how-to/upgrade.md
           - how-to/switch-protocol.md
           - how-to/local-reads.md
           - how-to/disks.md
@@ -99,19 +100,37 @@ nav:
           - how-to/write-a-protocol.md
           - how-to/wrap-a-protocol.md
   - Reference:
-      - reference/python-api.md
-      - reference/datasets-api.md
-      - reference/protocol-api.md
-      - reference/cli.md
-      - reference/configuration.md
-      - reference/extras.md
-      - reference/metrics.md
-      - reference/mlflow.md
-      - reference/protocols.md
-      - reference/storage.md
-      - reference/performance.md
-      - reference/study.md
-      - reference/stability.md
+      - Interfaces:
+          - reference/python-api.md
+          - reference/datasets-api.md
+          - reference/protocol-api.md
+          - reference/cli.md
+          - reference/configuration.md
+          - reference/extras.md
+          - reference/stability.md
+      - Store:
+          - reference/replicas.md
+          - reference/access.md
+          - reference/backups.md
+          - reference/etcd.md
+          - reference/metrics.md
+          - reference/helm.md
+      - Machine learning:
+          - reference/tracking.md
+          - reference/metadata.md
+          - reference/mlflow.md
+          - reference/console.md
+          - reference/storage.md
+          - reference/data-formats.md
+          - reference/error-detection.md
+      - Research:
+          - reference/protocols.md
+          - reference/comparison.md
+          - reference/topologies.md
+          - reference/benchmarks.md
+          - reference/history.md
+          - reference/performance.md
+          - reference/study.md
   - Internals:
       - internals/architecture.md
       - internals/consensus.md

@@ -74,7 +74,7 @@ _SECTIONS = {
 )
 @click.version_option(__version__, prog_name="synod")
 def main() -> None:
-    """Synod: a replicated key-value store with pluggable consensus, a metadata store for machine learning, and a lab.
+    """A replicated key-value store with pluggable consensus, its benchmark lab, and an ML metadata store on top.
 
     \b
     First steps:

@@ -15,7 +15,7 @@ BUCKETS_S: Final = (0.005, 0.025, 0.1, 0.25, 1.0, 2.5, 10.0, 60.0)
 
 
 class ConsoleMetrics:
-    """The metrics of one console. ``docs/how-to/monitoring.md`` lists them."""
+    """The metrics of one console. ``docs/reference/metrics.md`` lists them."""
 
     def __init__(self, readiness: Readiness, callers: CallerPool) -> None:
         registry = self.registry = CollectorRegistry()

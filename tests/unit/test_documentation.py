@@ -1,10 +1,11 @@
-"""Checks that every link in the Markdown files resolves, and that every documented command and option exists."""
+"""Checks the Markdown files: links resolve, documented commands and options exist, and the manual stays short."""
 
 import functools
 import importlib.util
 import re
 import shlex
 import string
+import tomllib
 from pathlib import Path
 
 import click
@@ -23,6 +24,9 @@ LINK = re.compile(r"(?<!!)\[[^\]]*\]\(([^)\s]+)\)")
 GENERATED = re.compile(r"^(<!-- generate:|::: )", re.MULTILINE)  # `make docs` checks the anchors of such pages
 PREFIXES = {"sudo", "time", "exec", "env"}
 SHELL_OPERATORS = {"|", ";", "&&", "||", "&", ">", ">>", "<", "2>", "2>&1"}
+HOW_TO = sorted((ROOT / "docs/how-to").glob("*.md"))
+WORDS_MAX = {"docs/how-to": 30_000, "docs": 77_000}
+CELL_WORDS_MAX = 30
 
 
 def named(page):
@@ -149,6 +153,37 @@ def test_every_documented_command_and_option_exists(page):
         words for text in re.findall(r"`([^`\n]+)`", prose(page)) for words in shell_commands(text) if len(words) > 1
     ]
     assert [(shlex.join(words), wrong) for words in commands if (wrong := command_error(words))] == []
+
+
+def long_cells(text):
+    """Return the table cells that have grown into paragraphs."""
+    cells = [cell.strip() for row in re.findall(r"^ *\|.*", text, re.MULTILINE) for cell in row.split("|")]
+    return [cell for cell in cells if len(cell.split()) > CELL_WORDS_MAX]
+
+
+def test_no_table_cell_of_the_guides_or_the_reference_is_a_paragraph():
+    pages = [page for page in (ROOT / "docs").rglob("*.md") if page.parent.name != "internals"]
+    assert {named(page): cells for page in pages if (cells := long_cells(prose(page)))} == {}
+
+
+def test_long_cells_are_found():
+    longest, too_long = (" ".join(["word"] * count) for count in (CELL_WORDS_MAX, CELL_WORDS_MAX + 1))
+    assert long_cells(f"{too_long} outside\n| {longest} | {too_long} |") == [too_long]
+
+
+@pytest.mark.parametrize("directory", WORDS_MAX)
+def test_the_manual_keeps_to_its_word_budget(directory):
+    assert sum(len(page.read_text().split()) for page in (ROOT / directory).rglob("*.md")) <= WORDS_MAX[directory]
+
+
+def test_every_how_to_page_opens_with_an_example():
+    assert [named(page) for page in HOW_TO if len(page.read_text().partition("```")[0].split()) > 100] == []
+
+
+def test_the_product_has_one_description():
+    description = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["description"].removeprefix("A ")
+    texts = [(ROOT / name).read_text() for name in ("README.md", "docs/index.md", "mkdocs.yml")] + [main.help]
+    assert [description.removesuffix(".") in " ".join(text.split()) for text in texts] == [True] * 4
 
 
 def test_broken_links_are_found():

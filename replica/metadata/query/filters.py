@@ -2,7 +2,7 @@
 
     properties.acc > 0.9 AND context = 'exp7' AND NOT (name LIKE 'tmp%' OR state IN ('ARCHIVED', 'PURGED'))
 
-``docs/how-to/metadata.md`` specifies the language.
+``docs/reference/metadata.md`` specifies the language.
 
 The grammar has ten rules and is parsed by recursive descent. A parser library would be this package's only dependency
 beyond the client's, and error messages need the position of every token.

@@ -19,7 +19,7 @@ from tests.support.mlflow import console_process
 from tests.support.mlflow_routes import API, FILES
 from tests.support.nodes import eventually, free_addresses, nodes
 
-MONITORING = Path(__file__).parents[3] / "docs/how-to/monitoring.md"
+MONITORING = Path(__file__).parents[3] / "docs/reference/metrics.md"
 
 
 @pytest.mark.heavy

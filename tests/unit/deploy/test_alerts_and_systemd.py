@@ -47,7 +47,7 @@ def test_every_health_check_has_an_alert_and_every_alert_a_runbook_entry() -> No
 
 def test_alerts_use_existing_metrics_and_take_rates_of_counters_only() -> None:
     known = {name: kind for name, (kind, _) in documented().items()}
-    page = (DEPLOY.parent / "docs" / "how-to" / "monitoring.md").read_text()
+    page = (DEPLOY.parent / "docs" / "reference" / "metrics.md").read_text()
     known |= dict(re.findall(r"\| `(synod_console_\w+)\S*` \| (\w+)", page))
     for rule in rules():
         names = set(re.findall(r"synod_\w+", rule["expr"]))

@@ -257,7 +257,7 @@ def test_a_stored_calibration_has_a_line_for_each_list_of_numbers(tmp_path):
     assert "[300, 380, 450, 520]" in path.read_text()
 
 
-# Messages per write and peer, as in docs/how-to/choose-a-protocol.md.
+# Messages per write and peer, as in docs/reference/comparison.md.
 MESSAGES_A_PEER = {"multipaxos": 2, "fpaxos": 2, "raft": 2, "epaxos": 3, "abd": 4, "wpaxos": 3, "null": 0}
 
 
