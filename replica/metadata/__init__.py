@@ -59,6 +59,7 @@ from replica.metadata.space.reports import Deletion, Usage
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.sync import Metadata, SyncChanges, SyncLoad
 from replica.metadata.sync_run import SyncRun
+from replica.metadata.tracking.media import Histogram, Image, Table
 from replica.metadata.tracking.run import Run
 
 __all__ = [
@@ -96,6 +97,10 @@ __all__ = [
     "Output",
     "Load",
     "SyncLoad",
+    # values to log
+    "Image",
+    "Histogram",
+    "Table",
     # errors
     "MetadataError",
     "InvalidValue",

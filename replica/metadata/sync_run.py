@@ -6,7 +6,7 @@ import functools
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from types import TracebackType
-from typing import Any, Concatenate, ParamSpec, Protocol, Self
+from typing import Any, Concatenate, ParamSpec, Protocol, Self, overload
 
 from replica.client import AsyncStore, Store
 from replica.client.errors import Closed
@@ -86,11 +86,23 @@ class SyncRun:
     is_owner = forward("_started", Run.is_owner)
     pending = forward("_started", Run.pending)
 
-    def log(self, step: int, values: Mapping[str, Any]) -> None:
-        """See `Run.log`."""
-        self._started.record_points(step, values)
+    @overload
+    def log(self, values: Mapping[str, Any], /, *, step: int | None = None) -> None: ...
+    @overload
+    def log(self, step: int, values: Mapping[str, Any]) -> None: ...
+    def log(self, step: Any = None, values: Any = None, /, **named: Any) -> None:  # type: ignore[misc]
+        if type(step) is int and not named:  # saves a call in the training loop
+            self._started.record_points(step, values)
+        else:
+            self._started._log(step, values, named)
 
-    log_metrics = delegate("_started", Run.log_metrics)
+    log.__doc__ = Run.log.__doc__
+
+    def log_metrics(self, metrics: Mapping[str, Any], step: int | None = None) -> None:
+        self._started._record(metrics, step, media=False)
+
+    log_metrics.__doc__ = Run.log_metrics.__doc__
+
     log_params = delegate("_started", Run.log_params)
     set_tags = delegate("_started", Run.set_tags)
     log_input = delegate("_started", Run.log_input)

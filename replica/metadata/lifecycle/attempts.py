@@ -218,6 +218,7 @@ class AttemptStarter:
                 step,
                 reopen=self._attempt.reopen,
                 extend=lambda txn: self._append(txn, identity, attempts, stored),
+                progress=self._progress,
             )
         self._progress()
         await staging.roll_back(backend.db, identity)

@@ -10,7 +10,10 @@ FORMAT: Final = 1
 ATTEMPT_FORMAT: Final = 2
 """The format of a log with an `Attempt`, which a reader of format 1 would upload without resuming the run."""
 
-FORMATS: Final = (FORMAT, ATTEMPT_FORMAT)
+MEDIA_FORMAT: Final = 3
+"""The format of a log with files that have a step, which an earlier reader would keep despite a resume."""
+
+FORMATS: Final = (FORMAT, ATTEMPT_FORMAT, MEDIA_FORMAT)
 
 ERROR_CHARACTERS_MAX: Final = 2000
 

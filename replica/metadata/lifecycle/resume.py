@@ -6,6 +6,7 @@ is conditional on its token, so a process that was wrongly presumed dead can no 
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final, NamedTuple
@@ -13,9 +14,11 @@ from typing import Final, NamedTuple
 import msgspec
 
 from replica.client import Put
+from replica.metadata.assets.media_names import STEP_PROPERTY
 from replica.metadata.backend import Backend
 from replica.metadata.errors import RunLost, WrongState, resumed_elsewhere
 from replica.metadata.lifecycle.experiments import read_contexts
+from replica.metadata.lifecycle.media import discard_media, read_media
 from replica.metadata.lifecycle.states import read_run, write_state
 from replica.metadata.lifecycle.trash import revive
 from replica.metadata.metrics.names import is_system_metric
@@ -43,10 +46,12 @@ async def resume_run(
     *,
     reopen: bool = False,
     extend: Callable[[TransactionBuilder], Awaitable[None]] | None = None,
+    progress: Callable[[], None] = lambda: None,
 ) -> ResumedRun:
-    """Set an execution running again under a lease, and remove its points from ``step`` on. Raises `WrongState`.
+    """Set an execution running again under a lease, and remove its points and media from ``step`` on.
 
     With ``lease`` 0 it has no heartbeat yet. ``extend`` adds to the transaction that fences the previous process.
+    Raises `WrongState`.
     """
     # Lock out earlier releases, which ignore the fence.
     await backend.db.upgrade_layout()
@@ -77,6 +82,7 @@ async def resume_run(
     fence = execution.revision
     if truncate_at is not None:
         await backend.truncator.truncate(identity, truncate_at, fence)
+        await discard_media(backend, identity, truncate_at, fence, progress)
         version = versions[max(revision for revision in versions if revision < fence)]
         fence = await _end_truncation(backend, identity, fence, version)
     return ResumedRun(execution, fence, contexts)
@@ -91,10 +97,14 @@ def already_complete(run: Execution) -> WrongState:
 
 
 async def next_step(backend: Backend, identity: int) -> int:
-    """Return the step after the greatest one of a run that this client has just resumed; 0 if it has no points."""
+    """Return the step after the greatest one of a run that this client has just resumed; 0 if it has logged none."""
     revision = await backend.summaries.with_summaries(backend.db.newest_revision, None)
-    (summaries,) = await backend.summaries.read([identity], None, revision)
-    return max((summary.step + 1 for summary in summaries if not is_system_metric(summary.name)), default=0)
+    (summaries,), media = await asyncio.gather(
+        backend.summaries.read([identity], None, revision), read_media(backend, identity, revision)
+    )
+    steps = [summary.step for summary in summaries if not is_system_metric(summary.name)]
+    steps += [step for step, file in media if STEP_PROPERTY in file.custom]
+    return max(steps, default=-1) + 1
 
 
 async def _end_truncation(backend: Backend, identity: int, fence: int, version: int) -> int:

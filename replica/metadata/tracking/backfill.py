@@ -74,6 +74,10 @@ class Backfill(msgspec.Struct, frozen=True, kw_only=True):
                 "because this one came after its successor. Next time, pass all spools to one `synod md sync`"
             )
 
+    def discards(self, record: LoggedFile) -> bool:
+        """Return True for media of a step that later attempts have repeated."""
+        return record.step is not None and record.step >= self.end_step
+
     def filter_record(self, record: Record) -> Record:
         """Return what is to be applied of a record other than points."""
         match record:
@@ -81,6 +85,8 @@ class Backfill(msgspec.Struct, frozen=True, kw_only=True):
                 return Params({name: value for name, value in values.items() if name not in self.params})
             case Tags(values):
                 return Tags({name: value for name, value in values.items() if name not in self.tags})
+            case LoggedFile() if self.discards(record):
+                return Tags({})
             case LoggedFile(name):
                 late = replace(record, keep=0, properties=record.properties | {LATE_PROPERTY: self.attempt_ms})
                 if name in self.files:  # it must not become the latest checkpoint

@@ -8,6 +8,7 @@ LOG/copies/ID.overtaken    a later checkpoint of its series was registered first
 from __future__ import annotations
 
 import errno
+import hashlib
 import os
 import shutil
 from contextlib import suppress
@@ -23,6 +24,9 @@ from replica.platforms import flush
 
 RESERVE_BYTES_MAX: Final = 1 << 30
 """A copy leaves its own size free, up to this much, because the training needs the disk too."""
+
+MEDIA_RESERVE_BYTES: Final = 16 << 20
+"""Media leave this much free, for the run's points and its result."""
 
 Marker: TypeAlias = Literal["done", "overtaken"]
 
@@ -51,6 +55,21 @@ class FileCopies:
         except OSError as error:
             raise UploadFailed(f"{record.name} could not be copied to {self._log_directory}: {error}") from error
         return replace(record, copy=copy.relative_to(self._log_directory).as_posix()), size
+
+    def add_content(self, record: LoggedFile, content: bytes) -> LoggedFile:
+        """Like `add`, for the bytes of media. Like points, they survive the process without a wait for the disk."""
+        copy = self._directory(record) / "content"
+        try:
+            usage = shutil.disk_usage(self._log_directory)
+            if usage.total and usage.free < len(content) + MEDIA_RESERVE_BYTES:
+                raise OSError(errno.ENOSPC, "too little free space; set SYNOD_SPOOL to a larger disk")
+            copy.parent.mkdir(parents=True)
+            copy.write_bytes(content)
+        except OSError as error:
+            shutil.rmtree(copy.parent, ignore_errors=True)
+            raise UploadFailed(f"it could not be written to {self._log_directory}: {error}") from error
+        digest = f"sha256:{hashlib.sha256(content).hexdigest()}"
+        return replace(record, copy=copy.relative_to(self._log_directory).as_posix(), digest=digest)
 
     def mark(self, record: LoggedFile, marker: Marker) -> None:
         """Set a marker, unless the spool is read-only or full. ``done`` also deletes the copy."""

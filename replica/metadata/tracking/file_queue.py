@@ -14,6 +14,7 @@ from typing import Any, Final, TypeAlias
 from weakref import WeakSet
 
 from replica.client.errors import Unavailable
+from replica.metadata.lifecycle.records import MEDIA_FORMAT
 from replica.metadata.space.checkpoints import checkpoint_directory
 from replica.metadata.tracking.file_copies import FileCopies
 from replica.metadata.tracking.file_uploader import FileRegistrar, FileUploader, WaitingFile, same_series, waiting_files
@@ -30,6 +31,9 @@ BACKLOG_BYTES: Final = 64 << 20
 RETRY_S: Final = 30.0
 RETRY_MAX_S: Final = 600.0
 POLL_S: Final = 0.02
+
+LINGER_S: Final = 1.0
+"""Media wait this long for more, unless a caller waits for them: each pass also uploads the run's points."""
 
 FileWork: TypeAlias = Callable[[FileRegistrar], Coroutine[Any, Any, None]]
 
@@ -60,6 +64,8 @@ class FileQueue:
         self._changed = threading.Condition()
         self._running = self._closed = False
         self._pid = os.getpid()
+        self._linger_until = self._retry_at = 0.0
+        self._media_failing = False
 
     def __len__(self) -> int:
         return len(self._files)
@@ -95,27 +101,55 @@ class FileQueue:
                 self._copying -= 1
                 self._remove_drained_log()
 
+    def add_media(self, record: LoggedFile, content: bytes) -> None:
+        """Write media to the spool and enqueue it, in constant time whatever the backlog. Raises `UploadFailed`."""
+        with self._changed:
+            if self._closed:
+                raise UploadFailed("the run has ended")
+            if self.log is None:
+                self.log, self._end = self._create_log(), Cursor()
+            self.log.require_format(MEDIA_FORMAT)
+            schedule = _Schedule(0, background=True)
+            if self.outage or self._media_failing:  # they are retried together
+                self._retry_at = schedule.due_at = self._next_media_retry()
+            self._enqueue(self.log, FileCopies(self.log.path).add_content(record, content), schedule)
+            if not (schedule.due_at or self._linger_until):
+                self._linger_until = now() + LINGER_S
+                self._changed.notify_all()
+
     def _append(
         self, log: LogWriter, record: LoggedFile, schedule: _Schedule, failure: UploadFailed | None
     ) -> WaitingFile:
-        log.append(record)
-        for file in waiting_files(log.reader, self._end):
-            self._files[file], self._end = schedule, Cursor(file.batch.segment, file.batch.end)
+        file = self._enqueue(log, record, schedule)
         if failure is not None:
             file.error, schedule.due_at = str(failure), now() + RETRY_S
             self.outage = isinstance(failure, StorageUnreachable)
         if schedule.background and record.keep:
             self._drop_superseded(log, record)
+        self._wake()
+        return file
+
+    def _enqueue(self, log: LogWriter, record: LoggedFile, schedule: _Schedule) -> WaitingFile:
+        log.append(record)
+        for file in waiting_files(log.reader, self._end):
+            self._files[file], self._end = schedule, Cursor(file.batch.segment, file.batch.end)
         if self.execute is not None and not self._running:
             with suppress(RuntimeError):  # the interpreter is exiting, so the file is left for `synod md sync`
                 threading.Thread(target=self._drain, name="synod-files", daemon=True).start()
                 self._running = True
                 _QUEUES.add(self)
-        self._changed.notify_all()
         return file
 
+    def _wake(self) -> None:
+        with self._changed:
+            self._linger_until = 0.0
+            self._changed.notify_all()
+
+    def _next_media_retry(self) -> float:
+        return self._retry_at if self._retry_at > now() else now() + RETRY_S
+
     def _has_capacity(self) -> bool:
-        sizes = [schedule.size for schedule in self._files.values() if not schedule.due_at]
+        sizes = [schedule.size for schedule in self._files.values() if schedule.size and not schedule.due_at]
         return self.outage or self._is_idle() or len(sizes) < BACKLOG_FILES or sum(sizes) < BACKLOG_BYTES
 
     def _drop_superseded(self, log: LogWriter, newest: LoggedFile) -> None:
@@ -141,16 +175,18 @@ class FileQueue:
             for schedule in self._files.values():
                 if schedule.background or not background_only:
                     schedule.due_at = 0.0
-            self._changed.notify_all()
+            self._wake()
 
     def wait(self) -> None:
         """Block until every file is in the store or has failed."""
         if self._pid == os.getpid():
             with self._changed:
+                self._wake()
                 self._changed.wait_for(self._is_idle)
 
     async def wait_async(self) -> None:
         """Like `wait`. It polls, because no thread is available at exit."""
+        self._wake()
         while not self._is_idle():  # noqa: ASYNC110
             await asyncio.sleep(POLL_S)
 
@@ -181,7 +217,10 @@ class FileQueue:
                 if self._closed or not self._files or self.log is None:
                     self._running = False
                     return
-                if (delay_s := min(schedule.due_at for schedule in self._files.values()) - now()) > 0:
+                if (delay_s := self._linger_until - now()) <= 0:
+                    self._linger_until = 0.0
+                    delay_s = min(schedule.due_at for schedule in self._files.values()) - now()
+                if delay_s > 0:
                     self._changed.wait(delay_s)
                     continue
                 log, files = self.log.reader, list(self._files)
@@ -197,10 +236,10 @@ class FileQueue:
             logger.debug("files were not uploaded", exc_info=True)
             reason = getattr(error, "reason", str(error)) or "the store does not answer"
             with self._changed:
-                self.outage, self._in_flight = True, None
+                self.outage, self._in_flight, self._retry_at = True, None, now() + RETRY_S
                 for file in files:
                     if (schedule := self._files.get(file)) is not None:
-                        file.error, schedule.due_at = reason, now() + RETRY_S
+                        file.error, schedule.due_at = reason, self._retry_at
                 if not self._closed:
                     self._warn_once("storage", f"{reason}. Artifacts are kept in the spool until it can be written.")
                 self._changed.notify_all()
@@ -221,9 +260,14 @@ class FileQueue:
             if self.outage:
                 self.outage = False
                 self.retry()
+            is_media = file.record.step is not None
+            self._media_failing = not file.done if is_media else self._media_failing
             if file.done:
                 del self._files[file]
                 self._remove_drained_log()
+            elif is_media:
+                self._retry_at = schedule.due_at = self._next_media_retry()
+                self._warn_once("media", f"{file.error}. Media are kept in the spool and retried.")
             else:
                 schedule.backoff_s = min(max(RETRY_S, 2 * schedule.backoff_s), RETRY_MAX_S)
                 schedule.due_at = now() + schedule.backoff_s

@@ -36,6 +36,9 @@ class FileRegistrar(Protocol):
     async def is_committed(self, log: Log, batch: Batch) -> bool:
         """Return True if the log's cursor is past a batch."""
 
+    def discards(self, record: LoggedFile) -> bool:
+        """Return True if a later attempt has made a file obsolete."""
+
     async def store_copy(self, log: Log, record: LoggedFile) -> LoggedFile:
         """Upload a record's copy."""
 
@@ -74,7 +77,7 @@ class FileUploader:
             self._left.append(file)
             if is_due(file) and (stored := await self._store(file)) is not None:
                 is_late = self._copies.is_marked(file.record, "overtaken")
-                for earlier in self._left[:-1]:
+                for earlier in self._left[:-1] if stored.step is None else ():
                     if _supersedes(file.record, earlier.record) and not is_late:
                         await self._retry_or_overtake(earlier)
                 await self._commit(file, stored)
@@ -108,7 +111,8 @@ class FileUploader:
         return stored
 
     async def _is_done(self, file: WaitingFile) -> bool:
-        return self._copies.is_marked(file.record, "done") or await self._registrar.is_committed(self._log, file.batch)
+        is_done = self._copies.is_marked(file.record, "done") or self._registrar.discards(file.record)
+        return is_done or await self._registrar.is_committed(self._log, file.batch)
 
     async def _commit(self, file: WaitingFile, stored: LoggedFile | None) -> None:
         if stored is not None and self._copies.is_marked(stored, "overtaken"):

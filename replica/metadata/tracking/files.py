@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import os
-import struct
 import tempfile
-import zlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
@@ -19,8 +17,10 @@ from replica.metadata.model import Artifact
 from replica.metadata.properties import validate_name
 from replica.metadata.storage.artifact_root import RootAccess
 from replica.metadata.storage.file_paths import STORES, UNASSIGNED, parse_path, prefix_tag, upload_directory
+from replica.metadata.tracking.images import encode_png, is_array
 from replica.metadata.tracking.progress import progress_bar
 from replica.metadata.tracking.records import LoggedFile
+from replica.metadata.tracking.settings import logger
 from replica.metadata.tracking.tree_downloads import TreeSelection, list_selection, with_digests
 
 MANIFEST_BYTES_MAX: Final = 16 << 10
@@ -60,6 +60,8 @@ def store_files(
     directory = upload_directory(store, header.ref, record.external_id)
     location = f"{target.root.rstrip('/')}/{directory}"
     stored = _upload(path, location, record, target.options, quiet=quiet)
+    if record.step is not None and record.digest not in {"", stored.digest}:
+        raise UnusableSource(f"the copy of {record.name} in the spool is damaged, as after a power failure")
     properties = record.properties | stored.properties
     return msgspec.structs.replace(record, uri=stored.uri, digest=stored.digest, properties=properties, copy="")
 
@@ -161,7 +163,7 @@ def fetch_files(
 
 
 @contextmanager
-def as_path(source: Any, name: str) -> Iterator[Path]:
+def as_path(source: Any, name: str, warn: Callable[[str], None] = logger.warning) -> Iterator[Path]:
     """Yield a path for ``source``: itself, or a temporary file for bytes, a figure or an image.
 
     Raises:
@@ -176,7 +178,7 @@ def as_path(source: Any, name: str) -> Iterator[Path]:
     with tempfile.TemporaryDirectory(prefix="synod-") as directory:
         path = Path(directory) / name.rpartition("/")[2]
         try:
-            _render(source, path)
+            _render(source, path, warn)
         except (ValueError, TypeError) as error:
             raise InvalidValue(f"{name} cannot be written from a {type(source).__name__}: {error}") from None
         except OSError as error:
@@ -184,36 +186,16 @@ def as_path(source: Any, name: str) -> Iterator[Path]:
         yield path
 
 
-def _render(source: Any, path: Path) -> None:
+def _render(source: Any, path: Path, warn: Callable[[str], None]) -> None:
     if isinstance(source, bytes | bytearray | memoryview):
         path.write_bytes(source)
     elif hasattr(source, "savefig"):  # Matplotlib, seaborn
         source.savefig(path, format=path.suffix[1:] or "png")
     elif hasattr(source, "write_html"):  # Plotly
         (source.write_html if path.suffix == ".html" else source.write_image)(path)
+    elif is_array(source) and path.suffix == ".png":
+        path.write_bytes(encode_png(source, warn))
     elif hasattr(source, "getbands"):  # Pillow
         source.save(path)
-    elif hasattr(source, "__array_interface__") and path.suffix == ".png":
-        path.write_bytes(_png(source))
     else:
-        raise TypeError("an artifact is a path, bytes, a figure, a Pillow image, or a NumPy image named *.png")
-
-
-def _png(image: Any) -> bytes:
-    """Encode an array of height × width (× 1, 3 or 4 channels), of integers to 255 or floats to 1."""
-    channels = image.shape[2] if image.ndim == 3 else 1
-    if image.ndim not in {2, 3} or channels not in {1, 3, 4} or not image.size:
-        raise ValueError(f"an image has the shape (height, width) or (height, width, 1, 3 or 4), not {image.shape}")
-    top = 1 if image.dtype.kind in "fb" else 255
-    if not 0 <= image.min() <= image.max() <= top:
-        raise ValueError(f"the values of an image of {image.dtype} lie between 0 and {top}")
-    pixels = (image * (255.0 / top)).round().astype("uint8")
-    height, width = image.shape[:2]
-    chunks = (
-        b"IHDR" + struct.pack(">IIBBBBB", width, height, 8, {1: 0, 3: 2, 4: 6}[channels], 0, 0, 0),
-        b"IDAT" + zlib.compress(b"".join(b"\x00" + row.tobytes() for row in pixels)),
-        b"IEND",
-    )
-    return b"\x89PNG\r\n\x1a\n" + b"".join(
-        struct.pack(">I", len(each) - 4) + each + struct.pack(">I", zlib.crc32(each)) for each in chunks
-    )
+        raise TypeError("an artifact is a path, bytes, a figure, a Pillow image, or an array or tensor named *.png")

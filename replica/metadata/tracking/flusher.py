@@ -86,6 +86,7 @@ class Flusher:
             self._recorder.identify(uploader.header)
             if heartbeat is not None:
                 await self.upload_workers()
+            self._recorder.append_notes()
             cursor = await uploader.upload(self._recorder.log.reader)
             self.unreachable = heartbeat is not None and heartbeat.outage  # an empty upload does not contact the store
             return cursor

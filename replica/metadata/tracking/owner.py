@@ -202,6 +202,7 @@ class Owner:
         """Append the run's result to the spool; nothing is appended after it."""
         if self.ended:
             return
+        self.recorder.append_notes()
         self.ended = self.recorder.ended = True
         self.recorder.note_dropped()
         properties = dict(end.properties)

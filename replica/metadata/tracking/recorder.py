@@ -41,6 +41,8 @@ from replica.metadata.tracking.files import (
     store_files,
     validate_artifact_name,
 )
+from replica.metadata.tracking.images import is_array
+from replica.metadata.tracking.media import MediaEncoder
 from replica.metadata.tracking.records import Input, LoggedFile, Params, Points, Tags
 from replica.metadata.tracking.redaction import REDACTED, redact
 from replica.metadata.tracking.settings import logger
@@ -48,6 +50,7 @@ from replica.metadata.tracking.spool import LogKind, LogWriter
 
 NAMES_CACHED_MAX: Final = 100_000
 PROBLEMS_SHOWN: Final = 5
+NOTES_MAX: Final = 1000
 TAGS_PER_RECORD: Final = TAGS_MAX // 2
 
 SIGNAL_TAG: Final = "synod.signal"
@@ -105,6 +108,7 @@ class Recorder:
         """Kept for a restored store that lacks them, since the log's first segments may be gone by then."""
         self._metric_names: set[str] = set()
         self._warned: set[str] = set()
+        self._notes: list[LoggedFile] = []
         self._closed = False
 
     @property
@@ -120,9 +124,18 @@ class Recorder:
                 log.identify(header)
 
     def points(
-        self, step: int, values: Mapping[str, float], *, skip_invalid: bool = False, relative: bool = False
+        self,
+        step: int,
+        values: Mapping[str, float],
+        *,
+        skip_invalid: bool = False,
+        relative: bool = False,
+        media: bool = False,
     ) -> int:
-        """Append metric values and return the step. An invalid value raises `InvalidValue`, or is skipped."""
+        """Append metric values and return the step. An invalid value raises `InvalidValue`, or is skipped.
+
+        With ``media``, a value that is no number is logged as a file.
+        """
         # The exact types are tested first: this runs in the training loop, where the general checks would dominate.
         if type(step) is not int or not -STEP_MAX <= step <= STEP_MAX:
             step = validate_step(step)
@@ -132,19 +145,33 @@ class Recorder:
             if type(value) is float and type(name) is str and name in known and name not in checked:
                 checked[name] = value
             else:
-                self._add_values(checked, name, value, skip_invalid=skip_invalid)
+                self._add_values(checked, name, value, (step, relative) if media else None, skip_invalid=skip_invalid)
         if checked:
             self.log.append(Points(step, time.time_ns() // 1_000_000, checked, relative))
         return step
 
-    def _add_values(self, checked: dict[str, float], key: object, given: object, *, skip_invalid: bool) -> None:
+    def _add_values(
+        self,
+        checked: dict[str, float],
+        key: object,
+        given: object,
+        media_step: tuple[int, bool] | None,
+        *,
+        skip_invalid: bool,
+    ) -> None:
         known = self._metric_names
         for name, value in flatten_metric(key, given):
             try:
                 valid = name if type(name) is str and name in known else validate_metric_name(name)
                 if valid in checked:
                     raise InvalidValue(f"the metric {valid!r} has a second value once nested names are joined")
-                checked[valid] = validate_metric_value(valid, value)
+                try:
+                    checked[valid] = validate_metric_value(valid, value)
+                except InvalidValue:
+                    if media_step is None:
+                        raise
+                    if (number := self._add_media(valid, value, *media_step)) is not None:
+                        checked[valid] = number
             except InvalidValue as error:
                 if not skip_invalid:
                     raise
@@ -152,6 +179,25 @@ class Recorder:
                 continue
             if len(known) < NAMES_CACHED_MAX:
                 known.add(valid)
+
+    def _add_media(self, key: str, value: Any, step: int, relative: bool) -> float | None:
+        """Enqueue the files of a value, or skip it with one warning. Returns the number in an array of one."""
+
+        def warn(problem: str) -> None:
+            self.warn_once(f"media {key!r}", f"{key!r}: {problem}")
+
+        try:
+            if is_array(value) and getattr(value, "shape", None) == (1,):
+                return float(value.item())
+            for path, content in MediaEncoder(key, step, now_ms(), warn).encode(value):
+                record = LoggedFile(
+                    path, f"f-{uuid.uuid4().hex}", location=self.config.location, step=step, relative=relative
+                )
+                self.files.add_media(record, content)
+        except Exception as error:  # noqa: BLE001 - the value's library may raise anything, which must not end a training
+            reason = getattr(error, "reason", error)
+            self.warn_once(f"skipped {key!r}", f"{key!r} cannot be logged: {reason}; such values are left out")
+        return None
 
     def log_params(self, params: object, *, mask_secrets: bool | None = None) -> None:
         """Add or replace parameters: a mapping, dataclass or argparse namespace, flattened to dotted names.
@@ -190,8 +236,15 @@ class Recorder:
 
     def note_registered(self, record: LoggedFile) -> None:
         """Keep the record of a file from the queue, whose own log is removed, in its place among the others."""
-        if not self.ended:
-            self.log.append(msgspec.structs.replace(record, registered=True))
+        self._notes.append(msgspec.structs.replace(record, registered=True))
+        if record.step is None or len(self._notes) >= NOTES_MAX:
+            self.append_notes()
+
+    def append_notes(self) -> None:
+        """Append the notes of media together: each one between two points would cost those a transaction."""
+        notes, self._notes = self._notes, []
+        for note in () if self.ended else notes:
+            self.log.append(note)
 
     def note_dropped(self) -> None:
         """Tag the run with the number of points that this process had to drop."""
@@ -257,7 +310,7 @@ class Recorder:
             )
         self.transfers.add(external_id)
         try:
-            with as_path(source, name) as path:
+            with as_path(source, name, lambda problem: self.warn_once("pixels", f"{name}: {problem}")) as path:
                 if background and self._enqueue(record, path):
                     return None
                 return external_id if self._store(record, path) else None

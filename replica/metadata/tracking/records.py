@@ -7,6 +7,7 @@ from typing import Any, TypeAlias
 
 import msgspec
 
+from replica.metadata.assets.media_names import parse_media_name
 from replica.metadata.errors import RunLost
 from replica.metadata.lifecycle.records import Begin, End, Header  # noqa: F401 - pickles of runs name them here
 from replica.metadata.metrics.columns import by_step
@@ -66,6 +67,10 @@ class LoggedFile(msgspec.Struct, frozen=True, array_like=True, tag=4):
     pattern: str = ""
     registered: bool = False
     """A note that the file was registered from a files log. Only a restored store needs it."""
+    step: int | None = None
+    """Only media have one. Their copies are not flushed to disk, so `digest` is set from the start."""
+    relative: bool = False
+    """As in `Points`."""
 
 
 Record: TypeAlias = Points | Params | Tags | Input | LoggedFile | End
@@ -87,11 +92,22 @@ class Cursor(msgspec.Struct, frozen=True, array_like=True):
 
 def with_absolute_step(record: Points, header: Header) -> Points:
     """Resolve a default step that was logged before the attempt reached the store. Raises `RunLost`."""
-    if not record.relative:
+    return Points(_first_step(header) + record.step, record.time_ms, record.values) if record.relative else record
+
+
+def file_with_absolute_step(record: LoggedFile, header: Header) -> LoggedFile:
+    """Like `with_absolute_step`, for a file that may have its step in its name."""
+    if not record.relative or record.step is None:
         return record
+    step, name = _first_step(header) + record.step, parse_media_name(record.name)
+    path = record.name if name is None else name._replace(step=step).path
+    return msgspec.structs.replace(record, name=path, step=step, relative=False)
+
+
+def _first_step(header: Header) -> int:
     if header.attempt is None or header.attempt.first_step is None:
         raise RunLost(f"a later attempt of execution {header.id} has taken the default steps of this one")
-    return Points(header.attempt.first_step + record.step, record.time_ms, record.values)
+    return header.attempt.first_step
 
 
 def to_series(records: Sequence[Points], skip: int) -> Iterator[Series]:

@@ -8,7 +8,7 @@ import os
 from collections.abc import Iterable, Mapping
 from functools import partial
 from types import TracebackType
-from typing import Any, Final, Self
+from typing import Any, Final, Self, overload
 
 from replica.client import AsyncStore, Options
 from replica.metadata.arguments import storable_text
@@ -128,25 +128,63 @@ class Run:
         self._next_step, self._relative_steps = step or 0, step is None
         return self
 
-    async def log(self, step: int, values: Mapping[str, Any]) -> None:
-        """Log points of metrics; nested ones get dotted names. They go to the spool; this never waits for the store.
+    @overload
+    async def log(self, values: Mapping[str, Any], /, *, step: int | None = None) -> None: ...
+    @overload
+    async def log(self, step: int, values: Mapping[str, Any]) -> None: ...
+    async def log(self, step: Any = None, values: Any = None, /, **named: Any) -> None:  # type: ignore[misc]
+        """Log values at a step: ``run.log({"loss": 0.3, "sample": image}, step=7)``. It never waits for the network.
+
+        The default step is the last one plus 1. Nested mappings get dotted names. A value is stored as:
+
+        - a point of a metric, if it is a number, or an array or tensor of one number;
+        - an image, if it is an `Image`, a Pillow image, a Matplotlib figure, or an array or tensor of 2 or 3
+          dimensions. A list of those, or 4 dimensions, gives up to 256 images;
+        - a histogram, if it is a `Histogram`, or a list, array or tensor of 1 dimension;
+        - a table, if it is a `Table` or a pandas data frame;
+        - a figure, if it is Plotly's.
+
+        Any other is skipped with one warning. All but points are files of the run, which a thread uploads from the
+        spool; `flush` and the end of the run wait for that. A resume with ``step=`` discards them like points.
+
+        ``run.log(step, values)``, with the step first, takes only numbers.
 
         Raises:
             WrongState: the run has ended.
-            InvalidValue: a name, a value or the step is invalid; nothing of this call is kept.
+            InvalidValue: the step is invalid or, with the step first, a name or a value; nothing of this call is kept.
         """
-        self.record_points(step, values)
+        self._log(step, values, named)
+
+    def _log(self, first: Any, second: Any, named: dict[str, Any]) -> None:
+        """Tell the two forms of `log` apart."""
+        has_values_first = second is None and hasattr(first, "items")
+        if has_values_first:
+            first, second = None, first
+        step = named.pop("step", None) if first is None else first
+        values = named.pop("values", None) if second is None else second
+        if named:
+            raise TypeError(f"log() got an unexpected or repeated argument {next(iter(named))!r}")
+        if has_values_first or (step is None and second is None):
+            self._record(values, step, media=True)
+        elif hasattr(step, "items"):
+            raise InvalidValue("a step that follows the values is given by name: log({'loss': 0.3}, step=7)")
+        else:
+            self.record_points(step, values)
 
     def record_points(self, step: int, values: Mapping[str, float]) -> None:
-        """Like `log`, but not a coroutine."""
+        """Like ``log(step, values)``, but not a coroutine."""
         self._next_step = self._role.live_recorder().points(step, values) + 1
         self._relative_steps = False
 
     def log_metrics(self, metrics: Mapping[str, Any], step: int | None = None) -> None:
-        """Like `log`, but skip an invalid value with one warning. The default step is the last one plus 1."""
+        """Like `log`, for numbers only: any other value is skipped with one warning."""
+        self._record(metrics, step, media=False)
+
+    def _record(self, values: Mapping[str, Any], step: int | None, *, media: bool) -> None:
         relative = self._relative_steps and step is None
         step = self._next_step if step is None else step
-        self._next_step = self._role.live_recorder().points(step, metrics, skip_invalid=True, relative=relative) + 1
+        recorder = self._role.live_recorder()
+        self._next_step = recorder.points(step, values, skip_invalid=True, relative=relative, media=media) + 1
         self._relative_steps = relative
 
     async def log_artifact(

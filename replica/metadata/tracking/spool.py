@@ -220,10 +220,16 @@ class LogWriter:
 
     def identify(self, header: Header) -> None:
         """Record the run's id once it is known, so that a run that is deleted later is not created again."""
-        self._header = header
         with self._lock, suppress(OSError):
+            self._header = msgspec.structs.replace(header, format=max(header.format, self._header.format))
             if self._has_header:
                 self._write_header()
+
+    def require_format(self, number: int) -> None:
+        """Make readers of earlier formats refuse the log. Call it before appending a record that they would misread."""
+        with self._lock:
+            if self._header.format < number:
+                self.identify(msgspec.structs.replace(self._header, format=number))
 
     def persist(self) -> bool:
         """Write the log to disk and flush it. Returns False if part of it exists in memory only."""

@@ -21,6 +21,7 @@ from replica.metadata.backend import Backend
 from replica.metadata.errors import AlreadyExists, NotFound, RunLost, UnitTooLarge, WrongState
 from replica.metadata.lifecycle.attempts import AttemptStarter, bind_run
 from replica.metadata.lifecycle.creation import built_in_types, create_run, prepare_run
+from replica.metadata.lifecycle.media import IMAGES_TAG, TABLES_TAG, write_media
 from replica.metadata.lifecycle.outputs import Publication
 from replica.metadata.lifecycle.records import ERROR_CHARACTERS_MAX, End, Header
 from replica.metadata.lifecycle.rollback import Rebinder, needs_rebinding
@@ -51,6 +52,7 @@ from replica.metadata.tracking.records import (
     Points,
     Record,
     Tags,
+    file_with_absolute_step,
     to_series,
     with_absolute_step,
 )
@@ -247,6 +249,10 @@ class Uploader:
         cursor = self._positions[log.writer].cursor
         return (cursor.segment, cursor.offset) >= (batch.segment, batch.end)
 
+    def discards(self, record: LoggedFile) -> bool:
+        """Return True if a later attempt has made a file obsolete."""
+        return self.backfill is not None and self.backfill.discards(file_with_absolute_step(record, self.header))
+
     async def commit_file(self, log: Log, batch: Batch, record: LoggedFile | None, *, advance: bool) -> None:
         """Register an uploaded file, or with None skip its record. The cursor moves only with ``advance``."""
         applied = record is None and not advance
@@ -390,6 +396,8 @@ class Uploader:
             return [keys.tag(self.header.id, name) for name in record.values]
         if isinstance(record, LoggedFile) and record.model:
             return [keys.asset_name(record.name), *map(keys.alias, record.aliases)]
+        if isinstance(record, LoggedFile) and record.step is not None:
+            return [keys.tag(self.header.id, name) for name in (IMAGES_TAG, TABLES_TAG)]
         return []
 
     async def _prepare(self, log: Log, record: Record) -> tuple[str, Callable[[TransactionBuilder], Awaitable[None]]]:
@@ -404,6 +412,8 @@ class Uploader:
             backend.writer.add_root(stored.location or root_of_upload(stored.uri))
             fields = {name: getattr(stored, name) for name in ("uri", "digest", "external_id", "properties")}
             fields["create_time_ms"] = 0 if self.backfill is None else self.backfill.create_time_ms
+            if (step := stored.step) is not None:
+                return "log artifact", lambda txn: write_media(backend, txn, run, stored.name, step, **fields)
             action, aliases = ("log model", stored.aliases) if stored.model else ("log artifact", None)
             return action, lambda txn: backend.models.write_output(txn, run, stored.name, aliases, **fields)
 
@@ -429,6 +439,7 @@ class Uploader:
         path = (log.path / record.copy).resolve()
         if not path.is_relative_to(log.path.resolve()):
             raise UnusableSource(f"the copy {record.copy!r} of {record.name} lies outside the spool")
+        record = file_with_absolute_step(record, self.header)
         header = msgspec.structs.replace(self.header, store=await self.backend.files.identity.ensure())
         target = await self.backend.db.artifact_root.upload_target(record.location, self._storage_options)
         transfer = asyncio.create_task(

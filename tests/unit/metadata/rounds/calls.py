@@ -229,7 +229,7 @@ WRITES = {
     "execution": Call(
         4, 8, 12, lambda s: enter_and_leave(s.md.execution("Train", inputs=[s.data], context="e", ttl_s=TTL_S))
     ),
-    "resume": Call(6, 11, 18, lambda s: enter_and_leave(s.md.resume(s.failed, ttl_s=TTL_S))),
+    "resume": Call(6, 11, 19, lambda s: enter_and_leave(s.md.resume(s.failed, ttl_s=TTL_S))),
     "cancel": Call(1, 2, 5, lambda s: s.md.cancel(s.running.id)),
     "reap": Call(1, 5, 8, lambda s: s.running and s.md.reap()),
     "load": Call(1, 1, 1, load),

@@ -30,7 +30,7 @@ class Storage:
         assert self.open.wait(TIMEOUT_S)
         if self.down:
             raise StorageUnreachable("the storage is down")
-        if path.is_file() and path.read_text() in self.refused:
+        if path.is_file() and path.read_text(errors="replace") in self.refused:
             raise UploadFailed(f"{record.name} is refused")
         return self._upload(path, location, record, *args, **options)
 

@@ -13,7 +13,7 @@ import pytest
 from replica.client import SynodError, connect_async
 from replica.metadata import AsyncMetadata
 from replica.metadata.check import check
-from replica.metadata.lifecycle.records import FORMATS, Begin, End, Header, OutputSpec
+from replica.metadata.lifecycle.records import FORMATS, MEDIA_FORMAT, Begin, End, Header, OutputSpec
 from replica.metadata.metrics.chunks import pack_chunks
 from replica.metadata.tracking import spool
 from replica.metadata.tracking.records import Cursor, Params, Points, Tags
@@ -225,4 +225,7 @@ async def test_the_sample_of_every_spool_format_uploads_whole(tmp_path, number):
         await upload_run(md.backend, *spooled_runs([tmp_path / "spool"]))
         (run,) = await md.find("synod.run", "name = 'sample' AND params.opt.lr = 0.1 AND tags.stage = 'baseline'")
         assert (run.state, [each.value async for each in md.metric(run, "loss")]) == ("COMPLETE", [1.0, 0.5])
-        assert (list(await md.files(run)), (await md.resolve("classifier@best")).version) == (["notes.txt"], "1")
+        names = {name.partition("+timestamp")[0] for name in await md.files(run)}
+        media = {"images/val~sample+step+1", "histograms/weights+step+1", "tables/errors+step+1"}
+        assert names == {"notes.txt", *(media if number >= MEDIA_FORMAT else ())}
+        assert (await md.resolve("classifier@best")).version == "1"

@@ -1,0 +1,72 @@
+"""The names of *media*: the images, figures, tables and histograms that a run logs under a key, step by step. No I/O.
+
+Each is an ordinary file of the run, named as MLflow's ``log_image(key=, step=)`` names an image:
+
+    DIRECTORY/KEY+step+STEP+timestamp+MILLISECONDS+UNIQUE.EXTENSION
+
+In ``KEY``, a slash is ``~``. A character that MLflow does not allow there, unless it is a letter, is ``=`` and the two
+hexadecimal digits of each of its bytes.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final, Literal, NamedTuple, TypeAlias
+from urllib.parse import unquote
+
+from replica.metadata.errors import InvalidValue
+from replica.metadata.model import RESERVED, Artifact
+
+MediaKind: TypeAlias = Literal["images", "figures", "tables", "histograms"]
+"""Each is also the name of a directory."""
+
+STEP_PROPERTY: Final = RESERVED + "step"
+"""The custom property of a file that `Run.log` has stored: its step."""
+
+KEY_BYTES_MAX: Final = 140
+"""With the rest of the name, this is as much as file systems take."""
+
+THUMBNAIL: Final = "+compressed"
+"""Precedes the extension of the copy of an image that MLflow's UI shows first."""
+
+_NAME: Final = re.compile(
+    r"(images|figures|tables|histograms)/([^/+%]+)[+%]step[+%](-?[0-9]{1,19})[+%]timestamp[+%](-?[0-9]{1,19})[+%]"
+    r"([^/+%.]+)([+%]compressed)?\.([a-z]+)"
+)  # older clients of MLflow separate the parts with %, and write # for a slash
+
+
+class MediaName(NamedTuple):
+    """The parts of a name."""
+
+    kind: MediaKind
+    key: str
+    step: int
+    time_ms: int
+    unique: str
+    extension: str
+    is_thumbnail: bool = False
+
+    @property
+    def path(self) -> str:
+        """The name in the run's tree. Raises `InvalidValue` if the key is too long."""
+        key = re.sub(r"[^\w\-./ ]|^\.", lambda match: "=" + match[0].encode().hex("=").upper(), self.key)
+        if len(key.encode()) > KEY_BYTES_MAX:
+            raise InvalidValue(f"its name takes more than {KEY_BYTES_MAX} bytes")
+        stem = f"{key.replace('/', '~')}+step+{self.step}+timestamp+{self.time_ms}+{self.unique}"
+        return f"{self.kind}/{stem}{THUMBNAIL * self.is_thumbnail}.{self.extension}"
+
+
+def parse_media_name(path: str) -> MediaName | None:
+    """Return the parts of a name in a run's tree, or None if it is not that of media."""
+    if (match := _NAME.fullmatch(path)) is None:
+        return None
+    kind, key, step, time_ms, unique, thumbnail, extension = match.groups()
+    key = unquote(re.sub("[~#]", "/", key).replace("=", "%"))
+    return MediaName(kind, key, int(step), int(time_ms), unique, extension, bool(thumbnail))  # type: ignore[arg-type]
+
+
+def step_of(file: Artifact) -> int | None:
+    """Return the step at which either client has logged a file, or None if it has none."""
+    if isinstance(step := file.custom.get(STEP_PROPERTY), int):
+        return step
+    return None if (name := parse_media_name(file.name or "")) is None else name.step
