@@ -119,6 +119,8 @@ class Execution:
                     for operation, result in zip(operations, results, strict=False)
                 ]
                 self._session.record_results(first, done, _encode(kept))
+                self._sessions.recount(self._outcome.session)
+                self._sessions.limit_results(self._history.feature_level)
         results.extend([self._failed(Failure.CROWDED, CROWDED)] * (len(operations) - done))
         self._results.extend(results)
 
@@ -176,7 +178,7 @@ class Execution:
                     else self._failed(Failure.CROWDED, CROWDED)
                 )
             elif recorded is None:
-                result = self._failed(Failure.RESULT_FORGOTTEN, FORGOTTEN)
+                result = self._failed(Failure.RESULT_FORGOTTEN, DROPPED)
             else:
                 # No result is recorded: the client has reused a read's sequence number.
                 result = recorded[offset + step] or self._failed(Failure.INVALID, REUSED)
@@ -189,7 +191,7 @@ class Execution:
         if isinstance(operation, AuthOperationBase):
             return self._apply_auth(index, operation)
         if isinstance(operation, OpenSession):
-            opened, evicted = self._sessions.open()
+            opened, evicted = self._sessions.open(self._history.feature_level)
             if owner := self._auth.session_owner(self._principal):
                 self._sessions.owners[opened] = owner
             self._outcome.opened += (OpenedSession(operation.nonce, opened, evicted),)
@@ -259,6 +261,10 @@ SESSION_UNKNOWN: Final = (
 )
 FORGOTTEN: Final = (
     "the sequence was executed before, or given up, and its result is no longer kept; it is not executed again"
+)
+DROPPED: Final = (
+    "the operation was executed once and took effect, unless it failed then; its result was dropped to bound the "
+    "memory of sessions, and it is not executed again"
 )
 BEYOND: Final = "the sequence lies beyond the session's window; nothing was changed, retry when results have come"
 REUSED: Final = "the sequence was used for a read before; nothing was changed"

@@ -8,7 +8,7 @@ refused before it is proposed (`replica.node.peers.features`).
     1      keys of 250 bytes, values of 1 MiB; releases that advertise no level
     2      keys of 4,096 bytes, values of 2 MiB, the operations in `OPERATION_LEVELS`, and protocol switches
     3      access control; peer messages, records and protocol options that release 0.3.0 cannot read
-    4      users change their own passwords and manage their own tokens; consoles record sign-ins
+    4      users change their own passwords and manage their own tokens; consoles record sign-ins; 16,384 sessions
 
 The check is made at proposal only: a replica applies whatever it can parse. A release that changes how an existing
 operation is applied branches on the replicated level instead (``History.feature_level``), which `RaiseFeatureLevel`

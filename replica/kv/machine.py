@@ -51,7 +51,7 @@ from .operations import (
 )
 from .outcomes import Outcome
 from .plain_puts import PlainPuts, plain_puts_in
-from .sessions import SESSIONS_MAX, Session, Sessions
+from .sessions import RAISED_LIMITS, SESSIONS_MAX, Session, SessionLimits, Sessions
 from .steps import COST_BYTES, WAIT, Steps, finish
 from .store import Reader, Store
 
@@ -113,16 +113,23 @@ _meta = msgspec.msgpack.Decoder(_Meta)
 class StateMachine:
     """The state of one replica. Not thread-safe.
 
-    ``sessions_max`` and ``leases_max`` must be the same on all replicas.
+    The limits must be the same on all replicas. From feature level 4 on, sessions have the ``raised_limits``.
     """
 
-    def __init__(self, store: Store, *, sessions_max: int = SESSIONS_MAX, leases_max: int = LEASES_MAX) -> None:
+    def __init__(
+        self,
+        store: Store,
+        *,
+        sessions_max: int = SESSIONS_MAX,
+        raised_limits: SessionLimits = RAISED_LIMITS,
+        leases_max: int = LEASES_MAX,
+    ) -> None:
         """Load the state from the store. Raises `CorruptState`."""
         self.store = store
         self.leases = Leases(store, leases_max=leases_max)
         self.history = History(store, self.leases)
         self.importer = Importer(self.history)
-        self.sessions = Sessions(store, sessions_max=sessions_max)
+        self.sessions = Sessions(store, sessions_max=sessions_max, raised_limits=raised_limits)
         self.applied = 0
         self.applying = False
         """`apply_steps` has paused inside a position: the state may be read, and must not be committed."""
@@ -222,6 +229,7 @@ class StateMachine:
         """Do most of the work of the next `checkpoint` in advance. Commands may be applied in between."""
         if self.history.feature_level == BASE_LEVEL:
             yield from self.history.garbage.finish_batch()
+        yield from self.sessions.save_steps()
         yield from self.history.flush_steps()
         if self.history.feature_level == BASE_LEVEL:
             yield from self.history.garbage.finish_batch()  # one may have begun meanwhile
@@ -275,7 +283,10 @@ class StateMachine:
                 return self._fail_all(command, Failure.SESSION_UNKNOWN, SESSION_UNKNOWN), None
             if rights is not None and (refused := self._check_owner(command, payload.principal, rights)) is not None:
                 return refused, None
+            kept_bytes = session.kept_bytes
             session.acknowledge(payload.acknowledged)
+            if kept_bytes:
+                self.sessions.recount(command.session)
             fresh = session.is_fresh(command.sequence, count)
         outcome = Outcome(session=command.session, sequence=command.sequence, count=count)
         first = history.revision + 1

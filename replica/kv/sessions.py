@@ -11,27 +11,44 @@ again.
 
 A session belongs to the first authenticated client that uses it, so that no other can read or displace its results.
 
-Evictions and limits are a function of the log, so all replicas evict the same sessions and results.
+Evictions and limits are a function of the log, so all replicas evict the same sessions and results. That includes the
+replicated feature level, which selects the limits. A bound in bytes drops only results: the sequence numbers stay
+recorded, so a retry is never executed again. Sessions are evicted by their number alone, because the size of a result
+may differ between releases.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_right
+from collections import OrderedDict
 from operator import attrgetter
 from typing import Final
 
 import msgspec
 from msgspec.structs import astuple
 
+from .features import BASE_LEVEL, LEVEL_4
 from .layout import SESSIONS, decode_record, pack_revision
 from .operations import SESSION_WINDOW, AnyResult, Written
+from .steps import COST_BYTES, STEP_RECORDS, Steps
 from .store import Store
 
 SESSIONS_MAX: Final = 1024
-"""Sessions that exist at once; a further one evicts the one that was used least recently."""
+"""Sessions that exist at once below feature level 4; a further one evicts the one that was used least recently."""
 
 RESULTS_BYTES_MAX: Final = 1 << 20
 """Bytes of results that one session keeps. Beyond it the oldest are dropped, but still count as executed."""
+
+
+class SessionLimits(msgspec.Struct, frozen=True, kw_only=True):
+    """The limits of the session table from feature level 4 on."""
+
+    sessions_max: int = 16_384
+    results_bytes_max: int = 256 << 20
+    """Bytes of results that all sessions keep together. Beyond it, the least recently used sessions lose theirs."""
+
+
+RAISED_LIMITS: Final = SessionLimits()
 
 
 class ExecutedBatch(msgspec.Struct, array_like=True, gc=False):
@@ -113,8 +130,12 @@ class Session(msgspec.Struct, array_like=True):
         """Record a newly executed batch by its encoded results (nil for reads)."""
         self._insert(ExecutedBatch(first, count, 0, results))
         self.kept_bytes += len(results)
+        self.drop_results(RESULTS_BYTES_MAX)
+
+    def drop_results(self, bytes_max: int) -> None:
+        """Drop the oldest results until at most ``bytes_max`` are kept. They still count as executed."""
         for batch in self.batches:
-            if self.kept_bytes <= RESULTS_BYTES_MAX:
+            if self.kept_bytes <= bytes_max:
                 break
             if batch.results is not None:
                 self.kept_bytes -= len(batch.results)
@@ -147,30 +168,42 @@ _COUNTERS_KEY: Final = pack_revision(0)  # sessions count from 1
 
 
 class Sessions:
-    """The table of sessions, held in memory and written to the store at each commit."""
+    """The table of sessions, held in memory. A commit writes those that have changed to the store."""
 
-    def __init__(self, store: Store, *, sessions_max: int = SESSIONS_MAX) -> None:
+    def __init__(
+        self, store: Store, *, sessions_max: int = SESSIONS_MAX, raised_limits: SessionLimits = RAISED_LIMITS
+    ) -> None:
+        """``sessions_max`` applies below feature level 4."""
         self._store = store
         self._max = sessions_max
+        self._raised = raised_limits
         self.reload()
 
     def reload(self) -> None:
         """Drop the in-memory state and read the store. Raises `CorruptState`."""
         self._counters = _Counters()
-        self._sessions: dict[int, Session] = {}
         self.owners: dict[int, str] = {}
         """The owners of the sessions that have one. Add to it only after `use` or `open`."""
         self._dirty: dict[int, None] = {}
         self._changed = False
+        self._in_use = 0
+        """The session of the latest command, which may still be changing."""
+        loaded: list[tuple[int, Session]] = []
         for key, data in self._store.scan(SESSIONS, b"", b""):
             if key == _COUNTERS_KEY:
                 self._counters = decode_record(_counters, SESSIONS, key, data)
             else:
                 session = int.from_bytes(key, "big")
                 *fields, owner = astuple(decode_record(_session, SESSIONS, key, data))
-                self._sessions[session] = Session(*fields)
+                loaded.append((session, Session(*fields)))
                 if owner:
                     self.owners[session] = owner
+        loaded.sort(key=lambda item: item[1].touched)
+        self._sessions = OrderedDict(loaded)
+        """In the order of their last use."""
+        self._kept = OrderedDict((number, each.kept_bytes) for number, each in loaded if each.kept_bytes)
+        """The bytes of results of the sessions that keep any, in the same order."""
+        self.kept_bytes = sum(self._kept.values())
 
     def __len__(self) -> int:
         return len(self._sessions)
@@ -183,14 +216,36 @@ class Sessions:
         found = self._sessions.get(session)
         if found is not None:
             self._counters.touches = found.touched = self._counters.touches + 1
+            self._sessions.move_to_end(session)
+            if found.kept_bytes:
+                self._kept.move_to_end(session)
             self._dirty[session] = None
+            self._in_use = session
         return found
 
-    def open(self) -> tuple[int, int]:
-        """Register a session; returns its id and that of the session evicted for it (0: none)."""
+    def recount(self, session: int) -> None:
+        """Account for the results that a session has gained or lost. It was used last, unless it has only lost some."""
+        found = self._sessions.get(session)
+        kept = 0 if found is None else found.kept_bytes
+        self.kept_bytes += kept - self._kept.get(session, 0)
+        if kept:
+            self._kept[session] = kept
+        else:
+            self._kept.pop(session, None)
+
+    def limit_results(self, level: int) -> None:
+        """Drop results while all sessions together keep more than feature level ``level`` allows."""
+        while level >= LEVEL_4 and (excess := self.kept_bytes - self._raised.results_bytes_max) > 0:
+            oldest, kept = next(iter(self._kept.items()))
+            self._sessions[oldest].drop_results(max(0, kept - excess))
+            self._dirty[oldest] = None
+            self.recount(oldest)
+
+    def open(self, level: int = BASE_LEVEL) -> tuple[int, int]:
+        """Register a session at a feature level; returns its id and that of the session evicted for it (0: none)."""
         evicted = 0
-        if len(self._sessions) >= self._max:
-            evicted = min(self._sessions, key=lambda each: self._sessions[each].touched)
+        if len(self._sessions) >= max(self._max, self._raised.sessions_max if level >= LEVEL_4 else 0):
+            evicted = next(iter(self._sessions))
             self.close(evicted)
         counters = self._counters
         opened = counters.next_id
@@ -212,15 +267,36 @@ class Sessions:
         if self._sessions.pop(session, None) is None:
             return False
         self.owners.pop(session, None)
+        self.recount(session)
         self._dirty[session] = None
         return True
 
+    def save_steps(self) -> Steps[None]:
+        """Do most of the work of the next `save` in advance. Commands may be applied, or be paused, in between."""
+        waiting = sorted(self._dirty, reverse=True)
+        while waiting:
+            sessions: list[int] = []
+            cost = 0
+            while waiting and cost < STEP_RECORDS:
+                session = waiting.pop()
+                cost += 1 + self._kept.get(session, 0) // COST_BYTES
+                if session in self._dirty and session != self._in_use:
+                    sessions.append(session)
+            self._write(sessions)
+            yield cost
+
     def save(self) -> None:
         """Write what has changed since the last call to the store."""
-        if not (self._dirty or self._changed):
+        self._write(sorted(self._dirty))
+        if self._changed:
+            self._store.put(SESSIONS, _COUNTERS_KEY, _encode(self._counters))
+            self._changed = False
+
+    def _write(self, sessions: list[int]) -> None:
+        if not sessions:
             return
         records = []
-        for session in sorted(self._dirty):
+        for session in sessions:
             key = pack_revision(session)
             found = self._sessions.get(session)
             if found is None:
@@ -228,10 +304,9 @@ class Sessions:
             else:
                 owner = self.owners.get(session)
                 records.append((key, _encode((*astuple(found), owner) if owner else found)))
-        records.append((_COUNTERS_KEY, _encode(self._counters)))
+            del self._dirty[session]
         self._store.put_many(SESSIONS, records)
-        self._dirty.clear()
-        self._changed = False
+        self._changed = True
 
     def canonical(self) -> bytes:
         """Encode all sessions. The bytes are equal on all replicas at the same position."""

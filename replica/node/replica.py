@@ -6,6 +6,8 @@ Any error in the main loop or on the disk is fatal: `Replica.failed` completes, 
 from __future__ import annotations
 
 import asyncio
+import resource
+import sys
 from collections.abc import Callable
 from typing import Any, Final, Protocol, TypeAlias, cast
 
@@ -54,6 +56,8 @@ STOP_GRACE_S: Final = 0.5
 
 FLUSH_TIMEOUT_S: Final = 10.0
 """How long a stopping replica waits for pending disk writes."""
+
+RESERVED_DESCRIPTORS: Final = 512
 
 
 class Gateway(Protocol):
@@ -192,6 +196,7 @@ class Replica:
             config.limits.frame_bytes_max + (1 << 20),
             **({} if gateway is None else gateway.http_handlers()),
         )
+        server.descriptors_max = _descriptors_for_clients()
         forwarder = Forwarder(self.engine, self.links.transport)
         SessionService(self.engine.sessions, self.engine.frame_failed, forwarder=forwarder).add_to(server)
         wire.add_admin_servicer(cast("wire.AdminServicer", AdminGuard(self._admin, self.engine.access)), server)
@@ -250,3 +255,9 @@ class Replica:
             return
         engine.loop.post(Yield())
         await engine.loop.until_timeout(lambda: not engine.is_leader(), HAND_OVER_S)
+
+
+def _descriptors_for_clients() -> int:
+    """Return how many open files clients may cause. The rest is kept for snapshots, logs and peers."""
+    limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return sys.maxsize if limit == resource.RLIM_INFINITY else limit - min(RESERVED_DESCRIPTORS, limit // 4)

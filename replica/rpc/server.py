@@ -66,6 +66,9 @@ class Server:
         ``call.metadata``. ``http1`` and ``http2`` serve plain HTTP on the same port; their requests bypass the guard.
         """
         self.http2 = http2
+        self.descriptors_max = sys.maxsize
+        """A new connection is closed at once if the process has this many files open."""
+        self._refusing = False
         self._guard = guard
         self._http1 = http1
         self._options: dict[str, Any] = {
@@ -181,6 +184,13 @@ class Server:
                 loop.remove_reader(listener)
                 loop.call_later(ACCEPT_PAUSE_S, self._resume_accepting, listener, contexts)
                 return
+            # The system hands out the lowest free descriptor, so all below it are in use.
+            warned, self._refusing = self._refusing, sock.fileno() >= self.descriptors_max
+            if self._refusing:
+                sock.close()
+                if not warned:
+                    _LOG.warning("refusing connections: %d files are open; raise `ulimit -n`", self.descriptors_max)
+                continue
             sock.setblocking(False)
             task = loop.create_task(self._handshake(sock, contexts))
             self._handshakes.add(task)

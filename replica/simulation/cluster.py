@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from replica.consensus.interface import (
+    Command,
     Configuration,
     ConfigurationError,
     Member,
@@ -17,6 +18,9 @@ from replica.consensus.interface import (
 )
 from replica.consensus.registry import find_protocol
 from replica.consensus.switching import require_quorum, switched_configuration, with_first_leaders
+from replica.kv.batches import encode_operations, pack_payload
+from replica.kv.features import SUPPORTED_LEVEL
+from replica.kv.operations import RaiseFeatureLevel
 from replica.simulation.controls import Controls
 from replica.simulation.environment.network import Network
 from replica.simulation.environment.world import World
@@ -130,7 +134,13 @@ class Cluster:
             return RegisterOracle(self.world, self.configuration, self.witness)
         if capabilities.total_order:
             checkers = EpochCheckers(self.spec.name, self.witness, self.protocols.find)
-            return TotalOrderOracle(self.world, self.configuration, checkers, sessions_max=self.plan.sessions_max)
+            return TotalOrderOracle(
+                self.world,
+                self.configuration,
+                checkers,
+                sessions_max=self.plan.sessions_max,
+                raised_limits=self.plan.raised_limits,
+            )
         return ObjectOracle(self.world, self.configuration, self.witness, sessions_max=self.plan.sessions_max)
 
     def _add_host(self, replica: ReplicaId, *, joining: bool) -> Host:
@@ -148,6 +158,7 @@ class Cluster:
             clock_rate=1.0 if self.healed else self.plan.clock_rates[index % len(self.plan.clock_rates)],
             controls=self.controls,
             sessions_max=self.plan.sessions_max,
+            raised_limits=self.plan.raised_limits,
         )
         self.hosts[replica] = host
         return host
@@ -187,6 +198,7 @@ class Cluster:
                 if any(client.outstanding for client in self.clients):
                     self.world.count("leader changes with proposals in flight")
             self._leader = leader.replica
+            self._raise_level(leader)
         if self.change is not None:
             if leader is not None and leader.process is not None and not leader.paused:
                 requested = [self.change] if self.rival is None else [self.change, self.rival]
@@ -200,6 +212,15 @@ class Cluster:
         elif self._leaving:
             self._retire(self._leaving[0])
         self.world.after(self.plan.unit_s / 2, self._monitor)
+
+    def _raise_level(self, leader: Host) -> None:
+        """Propose the newest feature level, from the planned time until it is decided."""
+        if self.plan.raise_level_at is None or self.world.now < self.plan.raise_level_at:
+            return
+        undecided = isinstance(self.oracle, TotalOrderOracle) and not self.oracle.model.raised
+        if undecided and leader.process is not None and not leader.paused:
+            payload = pack_payload(0, encode_operations([RaiseFeatureLevel(SUPPORTED_LEVEL)]), system=True)
+            leader.process.enter(leader.process.propose, Command(payload))
 
     def _learners_ready(self, configuration: Configuration, leader: ProcessInterface) -> bool:
         """Return True if the new members have caught up, or need not. Only totally ordered protocols have learners."""

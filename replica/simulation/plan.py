@@ -15,7 +15,7 @@ import msgspec
 from replica.consensus.interface import Options, ProtocolSpec, parse_options
 from replica.consensus.registry import find_protocol
 from replica.consensus.switching import why_not_switchable
-from replica.kv.sessions import SESSIONS_MAX
+from replica.kv.sessions import RAISED_LIMITS, SESSIONS_MAX, SessionLimits
 from replica.simulation.environment.network import LinkProfile
 from replica.simulation.faults.emphasis import draw_named
 from replica.simulation.faults.moves import MOVE_KINDS, draw_moves
@@ -66,6 +66,10 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     """Operations that every client must complete after healing."""
     sessions_max: int = SESSIONS_MAX
     """Maximum number of open client sessions."""
+    raise_level_at: float | None = None
+    """When the operator raises the replicated feature level of a protocol with a total order; None for never."""
+    raised_limits: SessionLimits = RAISED_LIMITS
+    """The limits of the sessions from then on."""
     spread: float = 0.0
     """Each link's delays are multiplied by a random factor between ``e**-spread`` and ``e**spread``."""
     rivals: float = 0.0
@@ -98,6 +102,8 @@ class FaultProfile(msgspec.Struct, frozen=True, kw_only=True):
     """Member replacement, forced snapshots and leadership transfer."""
     switches: float = 0.25
     """Share of the plans with protocol switches, if the protocol can switch. Requires ``changes``."""
+    raised_level: float = 0.0
+    """Share of the plans in which the feature level rises, from few sessions to a few more that keep few results."""
     moves: float = 0.6
     """Share of the plans in which moves (`replica.simulation.faults.moves`) replace most of the randomly timed faults.
     Requires ``partitions`` and ``crashes``.
@@ -127,6 +133,7 @@ PROFILES: Final = {
     "recoverable": FaultProfile(losses=False, endurance=False),
     "all": FaultProfile(),
     "switches": FaultProfile(switches=1.0),
+    "sessions": FaultProfile(raised_level=1.0, moves=0.0),
 }
 
 _OPTION_SWARM: Final[dict[str, tuple[Any, ...]]] = {
@@ -257,6 +264,12 @@ def draw_plan(
         share = (index + own.random() / 2) / len(faults.emphasis)
         extra += draw_named(own, name, timeout, chaos * (0.15 + 0.75 * share))
     plan = msgspec.structs.replace(plan, faults=tuple(sorted((*plan.faults, *extra), key=lambda fault: fault.at)))
+    own = random.Random(f"{seed}/level")
+    if spec.capabilities.total_order and own.random() < faults.raised_level:
+        limits = SessionLimits(sessions_max=own.choice((5, 6)), results_bytes_max=own.choice((0, 50, 500)))
+        plan = msgspec.structs.replace(
+            plan, sessions_max=4, raise_level_at=own.uniform(0.0, 0.6) * chaos, raised_limits=limits
+        )
     if faults.clocks and "roster_lease_s" in known:
         drift = parse_options(spec, plan.options).lease_drift
         plan = _with_bounded_drift(random.Random(f"{seed}/drift"), plan, drift)

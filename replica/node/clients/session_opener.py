@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final
 
 from replica.consensus.interface import Reject
 from replica.kv import batches
 from replica.kv import operations as kv
+from replica.kv.sessions import RAISED_LIMITS
 from replica.wire import typed as wire
 
 from .backend import Backend
@@ -16,7 +18,7 @@ from .stream import ClientStream
 
 __all__ = ["SessionOpener"]
 
-OPENINGS_MAX: Final = 4096
+OPENINGS_MAX: Final = RAISED_LIMITS.sessions_max
 """Number of recent nonces that a replica remembers."""
 
 
@@ -41,7 +43,7 @@ class SessionOpener:
         self._cluster = cluster
         self._bind = bind
 
-        self._openings: dict[bytes, _OpenRequest] = {}
+        self._openings: OrderedDict[bytes, _OpenRequest] = OrderedDict()
         """By nonce. A client that lost its stream before the welcome retries with the same nonce."""
 
     def open(self, stream: ClientStream, nonce: bytes) -> None:
@@ -58,7 +60,7 @@ class SessionOpener:
             return
         opening = self._openings[nonce] = _OpenRequest(stream)
         if len(self._openings) > OPENINGS_MAX:
-            del self._openings[next(iter(self._openings))]
+            self._openings.popitem(last=False)
 
         def opened(outcome: bytes | Reject) -> None:
             stream = opening.stream

@@ -71,8 +71,11 @@ class StreamAccess:
     def refresh_all(self, streams: Iterable[ClientStream]) -> None:
         """Run `refresh` on the established streams, and end those that fail it."""
         cut_off, required = self._access.cut_off, self._access.required
+        current: dict[bytes, Grant] = {}  # thousands of streams share a few principals, which are checked once
         for stream in streams:
             if stream.ended or not (required or cut_off or stream.principal):
+                continue
+            if stream.grant is not None and current.get(stream.principal) is stream.grant:
                 continue
             if stream.credentials is None:
                 self.identify(stream)
@@ -83,6 +86,8 @@ class StreamAccess:
                 if refusal is not None:
                     self._watches.detach(stream)
                     stream.close(*refusal)
+                elif stream.grant is not None and current.setdefault(stream.principal, stream.grant) == stream.grant:
+                    stream.grant = current[stream.principal]
 
     def check_watch(self, stream: ClientStream, first: bytes, last: bytes) -> tuple[wire.Code, str] | None:
         """Return why the stream may not watch ``[first, last)``, or None if it may."""

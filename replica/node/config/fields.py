@@ -117,9 +117,9 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """Time limit for a large read, including waiting for memory and sending. A running read delays garbage
     collection.
     """
-    sessions_attached_max: int = 4096
-    """Maximum number of client streams."""
-    client_streams_max: int = 4096
+    sessions_attached_max: int = 32_768
+    """Maximum number of client streams. The default allows two for each of the 16,384 sessions."""
+    client_streams_max: int = 32_768
     """Maximum number of streams per client, identified by token, else certificate, else host."""
     client_operations_per_s_max: int = 0
     """Write operations per second and client, averaged over one second. 0 is unlimited."""

@@ -130,6 +130,10 @@ class Oracle(ABC):
     def _note_decided(self, commands: Sequence[Command]) -> None:
         self._decided.update((each.session, each.sequence + index) for each in commands for index in range(each.count))
 
+    def may_drop_result(self, session: int, sequence: int) -> bool:
+        """Return True if the operation was executed, and the store need not have kept its result."""
+        return False
+
     def was_decided(self, session: int, sequence: int) -> bool:
         """Return True if the operation has been decided. Registers decide nothing; their search covers rejections."""
         return (session, sequence) in self._decided

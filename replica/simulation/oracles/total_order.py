@@ -12,7 +12,7 @@ from typing import TypeAlias
 
 from replica.consensus.interface import Command, Configuration, Deliver, ReplicaId, Sealed
 from replica.kv import operations as kv
-from replica.kv.sessions import SESSIONS_MAX
+from replica.kv.sessions import RAISED_LIMITS, SESSIONS_MAX, SessionLimits
 from replica.simulation.environment.world import World
 from replica.simulation.invariants.base import InvariantChecker, ProtocolView
 from replica.simulation.oracles.base import Oracle, format_commands
@@ -50,10 +50,17 @@ class TotalOrderOracle(Oracle):
     )
 
     def __init__(
-        self, world: World, configuration: Configuration, checker: InvariantChecker, *, sessions_max: int = SESSIONS_MAX
+        self,
+        world: World,
+        configuration: Configuration,
+        checker: InvariantChecker,
+        *,
+        sessions_max: int = SESSIONS_MAX,
+        raised_limits: SessionLimits = RAISED_LIMITS,
     ) -> None:
         super().__init__(world, configuration, checker)
-        self.model = TotalOrderModel(sessions_max=sessions_max)
+        self.model = TotalOrderModel(sessions_max=sessions_max, raised_sessions_max=raised_limits.sessions_max)
+        self._drops_results = raised_limits.results_bytes_max < RAISED_LIMITS.results_bytes_max
         self.decisions: list[Decision] = []
         """The decision at each position, starting with position 1."""
         self._at: dict[ReplicaId, int] = {}
@@ -179,6 +186,9 @@ class TotalOrderOracle(Oracle):
     def session_unknown(self, session: int) -> None:
         if session not in self.model.evicted:
             raise Violation("exactly once", f"session {session} is open and was answered as unknown")
+
+    def may_drop_result(self, session: int, sequence: int) -> bool:
+        return self._drops_results and self.model.raised and (session, sequence) in self.model.executed
 
     def acknowledged(self, call: ClientOperation, result: kv.AnyResult) -> None:
         session, sequence = call.session, call.sequence

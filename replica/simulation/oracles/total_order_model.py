@@ -28,9 +28,14 @@ class OperationFailed(Exception):
 class TotalOrderModel:
     """The expected contents of the store after the commands executed so far."""
 
-    def __init__(self, *, sessions_max: int) -> None:
-        """``sessions_max`` limits the open sessions; the least recently used one is evicted."""
+    def __init__(self, *, sessions_max: int, raised_sessions_max: int = 0) -> None:
+        """``sessions_max`` limits the open sessions; the least recently used one is evicted.
+
+        Once the feature level has risen, the limit is ``raised_sessions_max`` if that is higher.
+        """
         self._sessions_max = sessions_max
+        self._raised_sessions_max = raised_sessions_max
+        self.raised = False
         self.revision = 0
         self.live: dict[bytes, Entry] = {}
         self.versions: dict[bytes, list[tuple[int, Entry | None]]] = {}
@@ -65,6 +70,9 @@ class TotalOrderModel:
                         self._sessions += 1
                         self._acknowledged[self._sessions] = 0
                         self.openings.setdefault(operation.nonce, []).append(self._sessions)
+                    elif isinstance(operation, kv.RaiseFeatureLevel):
+                        self.raised = True
+                        self._sessions_max = max(self._sessions_max, self._raised_sessions_max)
                     else:
                         self._evaluate(operation)
                 continue

@@ -22,7 +22,7 @@ import msgspec
 
 from replica.consensus.interface import Configuration, ReplicaId, parse_options
 from replica.driver.manifest import MANIFEST_KEY, META_TABLE, SnapshotManifest
-from replica.kv.sessions import SESSIONS_MAX
+from replica.kv.sessions import RAISED_LIMITS, SESSIONS_MAX, SessionLimits
 from replica.simulation.controls import Controls
 from replica.simulation.environment.clock import Clock
 from replica.simulation.environment.disk import Disk
@@ -54,6 +54,7 @@ class Host:
         clock_rate: float = 1.0,
         controls: Controls | None = None,
         sessions_max: int = SESSIONS_MAX,
+        raised_limits: SessionLimits = RAISED_LIMITS,
     ) -> None:
         """Create a host with a freshly formatted disk.
 
@@ -83,6 +84,7 @@ class Host:
         self._ledger = oracle.ledgers[replica] = Ledger()
         self.disk = self._format()
         self._sessions_max = sessions_max
+        self._raised_limits = raised_limits
         spec = protocols.find(configuration.protocol)
         self._capabilities = spec.offers(parse_options(spec, configuration.options))
         self.state = self._empty_state()
@@ -104,7 +106,7 @@ class Host:
         self.on_boundary: Callable[[Host, str], None] | None = None
         """Observes the crash points that this replica passes, while a fault waits for its trigger."""
         self._timers_last = False
-        self._deferred: list[tuple[ProcessInterface, Callable[..., None], tuple[Any, ...]]] = []
+        self._deferred: list[tuple[ProcessInterface, Callable[..., object], tuple[Any, ...]]] = []
         self.resume_at = 0.0
         self._power_lost = False
         self.sync_factor = 1.0
@@ -120,6 +122,7 @@ class Host:
         return create_state(
             self._capabilities,
             sessions_max=self._sessions_max,
+            raised_limits=self._raised_limits,
             controls=self.controls,
             step_records=self.profile.step_records,
         )
@@ -275,7 +278,7 @@ class Host:
         for owner, action, arguments in deferred:
             owner.enter(action, *arguments)
 
-    def defer(self, process: ProcessInterface, action: Callable[..., None], arguments: tuple[Any, ...]) -> None:
+    def defer(self, process: ProcessInterface, action: Callable[..., object], arguments: tuple[Any, ...]) -> None:
         """Queue an action until the pause ends."""
         self._deferred.append((process, action, arguments))
 

@@ -91,7 +91,7 @@ class Process:
                 assert name.isidentifier(), f"{name!r} cannot be a part of a metric's name"
                 self.world.count(f"{self.driver.spec.name}: {name}", number)
 
-    def enter(self, action: Callable[..., None], *arguments: Any) -> None:
+    def enter(self, action: Callable[..., object], *arguments: Any) -> None:
         """Run an action in the process: skip it if dead, defer it if paused, and handle any crash that it causes."""
         if self.dead:
             return

@@ -31,7 +31,7 @@ from replica.kv.objects.machine import KEYS
 from replica.kv.objects.record import decode_record, encode_record
 from replica.kv.operations import BATCH_OPERATIONS_MAX, OpenSession
 from replica.kv.outcomes import Outcome
-from replica.kv.sessions import SESSIONS_MAX
+from replica.kv.sessions import RAISED_LIMITS, SESSIONS_MAX, SessionLimits
 from replica.kv.steps import STEP_RECORDS, Steps, finish
 from replica.simulation.controls import Controls
 from replica.simulation.environment import frames
@@ -229,9 +229,15 @@ class TotalOrderState(HostState):
     machine: StateMachine
 
     def __init__(
-        self, *, sessions_max: int = SESSIONS_MAX, controls: Controls | None = None, step_records: int = STEP_RECORDS
+        self,
+        *,
+        sessions_max: int = SESSIONS_MAX,
+        raised_limits: SessionLimits = RAISED_LIMITS,
+        controls: Controls | None = None,
+        step_records: int = STEP_RECORDS,
     ) -> None:
         self._sessions_max = sessions_max
+        self._raised_limits = raised_limits
         self._step_records = step_records
         super().__init__(controls)
 
@@ -240,10 +246,10 @@ class TotalOrderState(HostState):
         self.machine.history.meter.step_records = self._step_records
 
     def _build(self, store: CorruptibleStore) -> StateMachine:
-        machine = StateMachine(store, sessions_max=self._sessions_max)
+        machine = StateMachine(store, sessions_max=self._sessions_max, raised_limits=self._raised_limits)
         sessions = planted_sessions(self._controls)
         if sessions is not None:
-            machine.sessions = sessions(store, sessions_max=self._sessions_max)
+            machine.sessions = sessions(store, sessions_max=self._sessions_max, raised_limits=self._raised_limits)
         return machine
 
     def _prepare(self) -> None:
@@ -422,14 +428,21 @@ def _split_by_key(batch: frames.Batch, shared_puts_max: int = 1) -> list[Command
 
 
 def create_state(
-    capabilities: Capabilities, *, sessions_max: int, controls: Controls, step_records: int = STEP_RECORDS
+    capabilities: Capabilities,
+    *,
+    sessions_max: int,
+    controls: Controls,
+    step_records: int = STEP_RECORDS,
+    raised_limits: SessionLimits = RAISED_LIMITS,
 ) -> HostState:
     """Create the state for a protocol with these capabilities."""
     abilities = abilities_of(capabilities)
     if capabilities.registers:
         return RegisterState(abilities, sessions_max=sessions_max, controls=controls)
     if capabilities.total_order:
-        return TotalOrderState(sessions_max=sessions_max, controls=controls, step_records=step_records)
+        return TotalOrderState(
+            sessions_max=sessions_max, raised_limits=raised_limits, controls=controls, step_records=step_records
+        )
     return ObjectState(
         abilities, sessions_max=sessions_max, controls=controls, shared_puts_max=capabilities.shared_puts_max
     )

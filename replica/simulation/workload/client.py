@@ -580,7 +580,12 @@ class Client:
             if call is None:
                 continue
             if isinstance(result, kv.Failed) and result.code in {kv.Failure.RESULT_FORGOTTEN, kv.Failure.WINDOW}:
-                raise Violation("exactly once", f"operation {self._session}:{sequence} was answered {result!r}")
+                if result.code == kv.Failure.WINDOW or not self._oracle.may_drop_result(self._session, sequence):
+                    raise Violation("exactly once", f"operation {self._session}:{sequence} was answered {result!r}")
+                self._world.count("results dropped")
+                self._close(call, UNKNOWN)
+                self._finish(sequence)
+                continue
             call.replica = sender
             self._oracle.acknowledged(call, result)
             self._close(call, OK, result)

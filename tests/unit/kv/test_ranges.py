@@ -399,7 +399,7 @@ def test_a_past_range_skips_the_deletions_before_its_revision():
 
 
 def test_compaction_keeps_the_index_of_deletions_bounded_while_every_block_gets_new_ones():
-    replica, store = filled(0)
+    replica, _ = filled(0)
     sizes = []
     for round_ in range(12):
         keys = [b"%03d/%02d" % (number, round_) for number in range(500)]

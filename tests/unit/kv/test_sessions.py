@@ -1,9 +1,13 @@
 """Exactly once: retries, gaps, windows, and what is forgotten."""
 
+import random
+
 import pytest
 
 from replica.kv import sessions as sessions_module
+from replica.kv.features import LEVEL_3, LEVEL_4
 from replica.kv.machine import StateMachine
+from replica.kv.memory import MemoryStore
 from replica.kv.operations import (
     RESULT_BYTES_MAX,
     SESSION_WINDOW,
@@ -15,10 +19,13 @@ from replica.kv.operations import (
     Get,
     OpenSession,
     Put,
+    RaiseFeatureLevel,
     SessionClosed,
     Transaction,
     Written,
 )
+from replica.kv.sessions import SessionLimits
+from replica.kv.steps import STEP_RECORDS, finish
 
 from .support import Command, Replica, codes, command
 
@@ -274,3 +281,105 @@ def test_the_wording_of_a_result_does_not_affect_the_fingerprint(replica, sessio
     assert sessions.executed() == before
     replica.run(session, 2, Add(b"n", 1))
     assert sessions.executed() != before
+
+
+# ------------------------------------------------------------------------------------------------- feature level 4
+
+
+def at_level(level, store=None, **options):
+    replica = Replica(store or MemoryStore(), **options)
+    replica.one(RaiseFeatureLevel(level), system=True)
+    return replica
+
+
+def open_sessions(replica, count):
+    """Open sessions, and return those that were evicted for them."""
+    batches = [command(*[OpenSession(b"n")] * min(1024, count - start)) for start in range(0, count, 1024)]
+    return [each.evicted for outcome in replica.apply(*batches) for each in outcome.opened if each.evicted]
+
+
+def test_the_limit_of_sessions_rises_with_the_replicated_level_and_evicts_the_least_recently_used():
+    replica = at_level(LEVEL_3)
+    assert open_sessions(replica, 1025) == [1]
+    replica.one(RaiseFeatureLevel(LEVEL_4), system=True)
+    assert open_sessions(replica, 16_384 - 1024) == []
+    replica.run(2, 1, Put(b"a", b""))
+    replica.restart()
+    assert open_sessions(replica, 2) == [3, 4]
+    assert len(replica.machine.sessions) == 16_384
+
+
+@pytest.mark.parametrize(("level", "dropped"), [(LEVEL_3, []), (LEVEL_4, [2, 3])])
+def test_the_least_recently_used_sessions_lose_their_results_and_never_execute_a_retry(level, dropped):
+    limits = SessionLimits(results_bytes_max=3500)
+    replica = at_level(level, raised_limits=limits)
+    open_sessions(replica, 5)
+    replica.do(Put(b"a", bytes(1000)))
+    swap = Put(b"a", bytes(1000), previous=True)
+    for session in (1, 2, 3, 1, 4, 5):  # the second of session 1 is a retry
+        replica.run(session, 1, swap)
+        replica.restart(raised_limits=limits)
+    retried = {session: replica.run(session, 1, swap)[0] for session in range(1, 6)}
+    assert [session for session, result in retried.items() if not isinstance(result, Written)] == dropped
+    for session in dropped:
+        assert retried[session].code == Failure.RESULT_FORGOTTEN
+        assert "took effect" in retried[session].message
+    assert (replica.machine.revision, len(replica.machine.sessions)) == (6, 5)
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_replicas_evict_and_drop_alike_wherever_they_checkpoint_and_restart(seed):
+    rng = random.Random(seed)
+    options = {"sessions_max": 3, "raised_limits": SessionLimits(sessions_max=6, results_bytes_max=400)}
+    straight, restarting = Replica(MemoryStore(), **options), Replica(MemoryStore(), **options)
+    sequences, opened, seen = {}, 0, set()
+    for step in range(300):
+        session = max(1, opened - rng.randrange(8))
+        if step == 60:
+            made = command(RaiseFeatureLevel(LEVEL_4), system=True)
+        elif rng.random() < 0.12:
+            made, opened = command(OpenSession(b"n")), opened + 1
+        else:
+            sequence = sequences[session] = max(1, sequences.get(session, 0) + rng.choice([2, 2, 2, 0]))
+            swaps = [Put(b"a", bytes(40), previous=True), Put(b"b", b""), OpenSession(b"n"), CloseSession(session)]
+            operations = rng.choices(swaps, [30, 15, 1, 1], k=2)
+            made = command(*operations, session=session, sequence=sequence, acknowledged=rng.choice([0, sequence - 1]))
+        (expected,) = straight.apply(made)
+        opened = max([opened, *(each.session for each in expected.opened)])
+        seen.update(codes(expected.results()))
+        machine, outcomes = restarting.machine, []
+        machine.history.meter.step_records = 1
+        for _ in machine.apply_steps(machine.applied + 1, [made], outcomes):
+            if rng.random() < 0.5:
+                finish(machine.sessions.save_steps())
+        assert outcomes[0].results() == expected.results()
+        if rng.random() < 0.3:
+            restarting.restart(**options)
+        assert restarting.machine.sessions.canonical() == straight.machine.sessions.canonical()
+        assert restarting.machine.sessions.kept_bytes == straight.machine.sessions.kept_bytes
+    assert straight.machine.sessions.kept_bytes <= 400
+    assert seen >= {"ok", Failure.SESSION_UNKNOWN, Failure.RESULT_FORGOTTEN}
+
+
+def test_a_checkpoint_writes_only_the_sessions_that_changed_and_those_in_bounded_steps(monkeypatch):
+    replica = at_level(LEVEL_4)
+    machine, written = replica.machine, []
+    put_many = machine.store.put_many
+    monkeypatch.setattr(machine.store, "put_many", lambda table, items: written.extend(items) or put_many(table, items))
+
+    def records_of_each_step():
+        counts = []
+        for _ in machine.checkpoint_steps():
+            counts.append(len(written))
+            written.clear()
+        machine.checkpoint()
+        counts.append(len(written))
+        written.clear()
+        return counts
+
+    open_sessions(replica, 5000)
+    counts = records_of_each_step()
+    assert (sum(counts), max(counts)) == (5000, STEP_RECORDS)
+    for session in (7, 4000):
+        replica.run(session, 1, Get(b"a"))
+    assert sum(records_of_each_step()) == 2

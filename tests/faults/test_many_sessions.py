@@ -1,0 +1,65 @@
+"""Thousands of clients on real replicas, each with its own connection and session."""
+
+import asyncio
+import resource
+
+import pytest
+
+from deploy import Cluster
+from replica.client import connect_async
+from tests.support.peers import BUSY_MACHINE_TIMEOUTS
+
+pytestmark = [pytest.mark.heavy, pytest.mark.timeout(900)]
+
+SESSIONS = 5000
+WRITING_MAX = 250
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    made = Cluster.create(tmp_path / "cluster", replicas=3, base_port=0, options=BUSY_MACHINE_TIMEOUTS)
+    try:
+        made.up()
+        yield made
+    finally:
+        made.down(timeout_s=60.0)
+
+
+@pytest.fixture
+def many_files():
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    needed = 3 * SESSIONS
+    if hard != resource.RLIM_INFINITY and hard < needed:
+        pytest.skip(f"needs {needed} open files, and the hard limit is {hard}")
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, needed), hard))
+    yield
+    resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
+
+
+def test_five_thousand_sessions_write_and_none_is_lost_with_the_leader(many_files, cluster):
+    async def scenario():
+        url, writing = ",".join(cluster.endpoints), asyncio.Semaphore(WRITING_MAX)
+        stores = [connect_async(url, timeout_s=300) for _ in range(SESSIONS)]
+
+        async def each(call):
+            async def limited(store):
+                async with writing:
+                    return await call(store)
+
+            return await asyncio.gather(*map(limited, stores))
+
+        async def count():
+            return await each(lambda store: store.add(b"count", 1))
+
+        try:
+            totals = await count() + await count()
+            leader = await asyncio.to_thread(cluster.leader)
+            await asyncio.to_thread(cluster.kill, leader)
+            totals += await count()
+            assert sorted(total.value for total in totals) == list(range(1, 3 * SESSIONS + 1))
+            statuses = await stores[0].status(timeout_s=60)
+            assert [status.sessions for status in statuses if status.reachable] == [SESSIONS] * 2
+        finally:
+            await each(lambda store: store.close())
+
+    asyncio.run(scenario())
