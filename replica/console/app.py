@@ -31,6 +31,7 @@ from replica.console.artifacts.root import ArtifactRoot
 from replica.console.artifacts.tree import RunTrees
 from replica.console.callers import CallerPool, Connect
 from replica.console.curves import CurveCache
+from replica.console.disconnects import DisconnectMiddleware
 from replica.console.forms import local_path, referring_path
 from replica.console.metrics import ConsoleMetrics
 from replica.console.middleware import SAFE_METHODS, BasePathMiddleware, SecurityMiddleware
@@ -122,7 +123,7 @@ def create_app(settings: Settings, *, connect: Connect = connect_async) -> Starl
         app.state.visitors = visitors
         app.state.artifacts = artifacts
         app.state.data_roots, app.state.analyst = data_roots, data.Analyst()
-        app.state.trees = trees
+        app.state.trees, app.state.indexes = trees, callers.indexes
         app.state.curves = CurveCache()
         app.state.settings = settings
         app.state.subscriptions = live_updates.Subscriptions()
@@ -153,6 +154,7 @@ def create_app(settings: Settings, *, connect: Connect = connect_async) -> Starl
         *([Middleware(TeamMiddleware)] if settings.teams else []),
         Middleware(ObservationMiddleware, routes=_templates(routes, mlflow), access_log=settings.access_log),
         Middleware(SecurityMiddleware, hosts=settings.hosts),
+        Middleware(DisconnectMiddleware),
     ]
     app = Starlette(routes=routes, middleware=middleware, exception_handlers=handlers, lifespan=lifespan)
     app.state.readiness, app.state.metrics = checks, ConsoleMetrics(checks, callers)

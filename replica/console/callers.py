@@ -12,6 +12,7 @@ from starlette.requests import Request
 
 from replica.client import AsyncStore
 from replica.client.errors import Unauthenticated
+from replica.console.indexes import IndexPool
 from replica.console.password_attempts import PasswordAttempts
 from replica.console.rights import Caller
 from replica.console.settings import Settings
@@ -55,6 +56,7 @@ class CallerPool:
         self._connect = connect
         self._index_cache = IndexCache()
         """Shared by all connections, so that memory does not grow with their number."""
+        self.indexes = IndexPool(settings.endpoints)
         self._attempts = PasswordAttempts()
         self._callers = LRUCache[CallerKey, Caller](CONNECTIONS_MAX)
         self._opening: dict[CallerKey, asyncio.Task[Caller]] = {}
@@ -110,6 +112,7 @@ class CallerPool:
         for task in opening:
             task.cancel()
         await asyncio.gather(*opening, return_exceptions=True)
+        await self.indexes.close()
         callers = [self.anonymous, *self._callers.values()]
         self._callers.clear()
         await asyncio.gather(*(caller.close() for caller in callers))
@@ -146,6 +149,7 @@ class CallerPool:
         )
         metadata = AsyncMetadata(store, prefix=prefix)
         metadata.columns = self._index_cache
+        metadata.backend.index = self.indexes.of(prefix)
         metadata.backend.db.user = ""  # `Caller` sets it from the read that confirms the rights
         return metadata
 

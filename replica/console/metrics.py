@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Final
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, ProcessCollector
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+from prometheus_client.registry import Collector
 
 from replica.console.callers import CallerPool
+from replica.console.indexes import IndexPool
 from replica.console.readiness import Readiness
 
 METHODS: Final = frozenset({"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"})
@@ -20,6 +24,7 @@ class ConsoleMetrics:
     def __init__(self, readiness: Readiness, callers: CallerPool) -> None:
         registry = self.registry = CollectorRegistry()
         ProcessCollector(registry=registry)
+        registry.register(_IndexCollector(callers.indexes))
         self._requests = Counter(
             "synod_console_requests", "Finished requests.", ["route", "method", "status"], registry=registry
         )
@@ -50,3 +55,22 @@ class ConsoleMetrics:
         method = method if method in METHODS else "other"
         self._requests.labels(route, method, status).inc()
         self._durations.labels(route, method).observe(duration_s)
+
+
+class _IndexCollector(Collector):
+    """Reports the work of the derived indexes."""
+
+    def __init__(self, indexes: IndexPool) -> None:
+        self._indexes = indexes
+
+    def collect(self) -> Iterator[Metric]:
+        done = self._indexes.statistics
+        yield CounterMetricFamily("synod_console_index_events", "Writes of keys that were followed.", done.events)
+        yield CounterMetricFamily("synod_console_index_changes", "Changes that were recorded for them.", done.changes)
+        loads = CounterMetricFamily("synod_console_index_loads", "Values read from the store.", labels=["cause"])
+        loads.add_metric(["search"], done.search_loads)
+        loads.add_metric(["upkeep"], done.upkeep_loads)
+        yield loads
+        yield CounterMetricFamily("synod_console_index_bypasses", "Searches that found it behind.", done.bypasses)
+        yield CounterMetricFamily("synod_console_index_rebuilds", "Times that it was discarded.", done.rebuilds)
+        yield GaugeMetricFamily("synod_console_index_bytes", "The size of its files.", self._indexes.size_bytes)

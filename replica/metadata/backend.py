@@ -13,6 +13,7 @@ from replica.metadata.assets.protection import VersionProtection
 from replica.metadata.assets.references import Resolver
 from replica.metadata.assets.renaming import AssetRenamer
 from replica.metadata.assets.versions import AssetStore
+from replica.metadata.index import DerivedIndex
 from replica.metadata.metrics.appender import Appender
 from replica.metadata.metrics.chunks import ChunkStore
 from replica.metadata.metrics.merger import Merger
@@ -35,6 +36,8 @@ class Backend:
     def __init__(self, store: AsyncStore, *, prefix: str = PREFIX, actor: str | None = None) -> None:
         db = self.db = Database(store, prefix=prefix, actor=actor)
         self.keys = db.keys
+        self.index: DerivedIndex | None = None
+        """Set by a console, whose connections share it."""
         self.types = TypeCatalog(db)
         self.reader = ObjectReader(db, self.types)
         self.writer = ObjectWriter(db, self.types)

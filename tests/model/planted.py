@@ -7,8 +7,8 @@ from unittest import mock
 from msgspec.structs import replace
 
 from replica.metadata.assets.aliases import AliasStore
+from replica.metadata.index.changes import ChangeParser
 from replica.metadata.metrics.truncation import PointTruncator
-from replica.metadata.mlflow.ended_runs import EndedRuns
 from replica.metadata.space.garbage import FileGroup
 from replica.metadata.space.planner import Planner
 from replica.metadata.tracking.backfill import Backfill
@@ -50,8 +50,9 @@ def _overlook_references(original, self):
     return original(self)
 
 
-def _keep_outdated_runs(original, self, _objects, owners):
-    return original(self, set(), owners)
+def _overlook_changed_objects(original, self, changes, batch):
+    events = tuple(each for each in batch.events if b"/o/" not in each.item.key or each.item.version <= 1)
+    return original(self, changes, replace(batch, events=events))
 
 
 PLANTED = {
@@ -76,7 +77,7 @@ PLANTED = {
         "train register_upload copy_version delete_version delete_run gc", r"is gone|subject: +\('(file|content)'",
     ),
     "search-cache": PlantedBug(
-        EndedRuns, "invalidate", _keep_outdated_runs,
+        ChangeParser, "add", _overlook_changed_objects,
         "train rename_run tag_run soft_delete_run restore_run", r"MlflowReader disagrees",
     ),
 }  # fmt: skip

@@ -81,11 +81,6 @@ def position_after(ordered: Sequence[T], keys: Sequence[SortKey[T]], token: str 
     return bisect_right(ordered, False, key=is_after)
 
 
-def has_null(token: str | None, length: int) -> bool:
-    """Return True if a token's position has a value that is NaN or missing. Raises `MlflowError`."""
-    return token is not None and bool(token) and any(map(_rank, decode_token(token, length)))
-
-
 def encode_token(values: Sequence[Any]) -> str:
     """Encode numbers, strings and None as a page token."""
     return base64.urlsafe_b64encode(msgspec.msgpack.encode(values)).decode()

@@ -9,8 +9,7 @@ from typing import Final, NamedTuple
 from replica.client import KeyValue
 from replica.metadata.backend import Backend
 from replica.metadata.identifiers import DEFAULT_EXPERIMENT_ID, MODEL_PREFIX, mlflow_experiment_id
-from replica.metadata.lifecycle.states import is_unfinished
-from replica.metadata.metrics.summaries import WriterSummary, latest_points
+from replica.metadata.metrics.summaries import latest_points
 from replica.metadata.mlflow import mapping
 from replica.metadata.mlflow.entities import (
     DatasetInput,
@@ -37,12 +36,11 @@ READ_RUNS: Final = 256
 
 
 class LinkedRun(NamedTuple):
-    """A run, and what a cache needs to invalidate it."""
+    """A run, and what the index needs to invalidate it."""
 
     run: Run
-    neighbours: list[int]
-    """The other objects that it shows."""
-    ended: bool
+    datasets: list[int]
+    """The artifacts among its inputs. What it shows of its other neighbours never changes."""
 
 
 class RunReader:
@@ -69,30 +67,42 @@ class RunReader:
         """Return the runs with these native ids that exist."""
         return {identity: linked.run for identity, linked in (await self.read_linked(ids, revision)).items()}
 
-    async def read_linked(self, ids: Sequence[int], revision: int) -> dict[int, LinkedRun]:
-        """Like `read`, for a cache."""
+    async def read_linked(
+        self, ids: Sequence[int], revision: int, *, with_metrics: bool = True
+    ) -> dict[int, LinkedRun]:
+        """Like `read`, for the index."""
         found: dict[int, LinkedRun] = {}
         neighbours: dict[int, AnyObject | None] = {}
         keys = self._keys
         for at in range(0, len(ids), READ_RUNS):
             batch = ids[at : at + READ_RUNS]
             prefixes = (keys.params_of, keys.tags_of, keys.edges_of)
-            objects, summaries, (params, tags, edges) = await asyncio.gather(
+            objects, latest, (params, tags, edges) = await asyncio.gather(
                 self._backend.reader.objects_at(batch, revision),
-                self._backend.summaries.read(batch, None, revision),
+                self.read_metrics(batch if with_metrics else [], revision),
                 asyncio.gather(*(self._db.fetch_prefixes(list(map(each, batch)), revision) for each in prefixes)),
             )
             links = [await self._links(each, revision) for each in edges]
             missing = list({other for each in links for _, other, _ in each} - neighbours.keys())
             neighbours.update(zip(missing, await self._backend.reader.read_stored(missing, revision), strict=True))
-            for run, metrics, *parts, linked in zip(objects, summaries, params, tags, links, strict=True):
+            metrics = dict(zip(batch, latest, strict=False))
+            for run, *parts, linked in zip(objects, params, tags, links, strict=True):
                 if isinstance(run, Execution):
                     found[run.id] = LinkedRun(
-                        _assemble(run, metrics, parts, linked, neighbours),
-                        [other for _, other, _ in linked],
-                        not is_unfinished(run),
+                        _assemble(run, metrics.get(run.id, []), parts, linked, neighbours),
+                        [other for code, other, _ in linked if code == EdgeCode.INPUTS],
                     )
         return found
+
+    async def read_metrics(self, ids: Sequence[int], revision: int) -> list[list[Metric]]:
+        """Return the latest point of each metric of each run."""
+        return [
+            [
+                Metric(name, json_number(point.value), point.time_ms, point.step)
+                for name, point in latest_points(own).items()
+            ]
+            for own in await self._backend.summaries.read(ids, None, revision)
+        ]
 
     async def _links(self, edges: Sequence[KeyValue], revision: int) -> list[tuple[bytes, int, str]]:
         """Return the code, the other end and the role of the edges that MLflow shows."""
@@ -112,7 +122,7 @@ class RunReader:
 
 def _assemble(
     run: Execution,
-    summaries: Sequence[WriterSummary],
+    metrics: list[Metric],
     parts: Sequence[Sequence[KeyValue]],
     links: Sequence[tuple[bytes, int, str]],
     neighbours: Mapping[int, AnyObject | None],
@@ -138,10 +148,7 @@ def _assemble(
     if run.name:
         tags[RUN_NAME_TAG] = run.name
     data = RunData(
-        [
-            Metric(name, json_number(point.value), point.time_ms, point.step)
-            for name, point in latest_points(summaries).items()
-        ],
+        metrics,
         [
             Pair(name, format_param(value, tags.get(SPELLING + name)))
             for name, value in [decode_param(item.value) for item in params]

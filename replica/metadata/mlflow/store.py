@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 
+from replica.metadata.index import DerivedIndex
 from replica.metadata.mlflow.experiments import ExperimentStore
 from replica.metadata.mlflow.history import HistoryReader
 from replica.metadata.mlflow.models.locations import Locations
@@ -31,6 +32,7 @@ class MlflowStore:
         self.artifacts = artifacts
         backend = metadata.backend
         backend.writer.add_root(artifacts)
+        self.index = backend.index or DerivedIndex()
         self.experiments = ExperimentStore(backend)
         self.runs = RunStore(backend, self.experiments)
         appender = backend.appender
@@ -39,7 +41,7 @@ class MlflowStore:
         )
         self.reader = RunReader(backend, self.runs)
         self.history = HistoryReader(backend, self.runs)
-        self.search = RunSearch(backend, self.experiments, self.reader)
+        self.search = RunSearch(backend, self.experiments, self.reader, self.index)
         self.traces = TraceStore(backend, [artifacts])
         self.trace_logger = TraceLogger(metadata, self.traces, self.experiments, self.runs)
         self.trace_search = TraceSearch(backend, self.traces, self.experiments)

@@ -17,6 +17,7 @@ from replica.metadata.model import KINDS, VERSION_TYPES, AnyObject, Kind, Metric
 from replica.metadata.objects.params import preview_params
 from replica.metadata.query.candidates import CANDIDATE_BATCH, CandidateScanner
 from replica.metadata.query.filters import ATTRIBUTES, check_types, parse
+from replica.metadata.query.indexed_pages import IndexedPageScanner
 from replica.metadata.query.pages import PageScanner
 from replica.metadata.query.plan import (
     NO_RELATED_DATA,
@@ -46,6 +47,7 @@ class Finder:
         self._db, self._types, self._summaries, self._tags = backend.db, backend.types, backend.summaries, backend.tags
         self._candidates = candidates
         self._pages = pages
+        self._indexed_pages = IndexedPageScanner(backend, candidates)
 
     async def find(
         self,
@@ -98,7 +100,7 @@ class Finder:
         found, plan = await self._find_page(
             type, filter, kind=kind, order_by=order_by, limit=limit, page=page, at=at, every_metric=True
         )
-        ids = [each.id for each in found]
+        ids = [each.id for each in found if each.id not in plan.previews]
         known = {each: plan.related.get(each, NO_RELATED_DATA) for each in ids}
 
         async def summaries() -> Mapping[int, Mapping[str, MetricSummary]]:
@@ -108,12 +110,13 @@ class Finder:
             except StaleRevision:
                 return {}
 
-        runs = [each.id for each in found if each.kind == "execution"]
+        runs = [each.id for each in found if each.kind == "execution" and each.id in known]
         metrics, tags, params = await asyncio.gather(
             summaries(), self._tags.tags_at(ids, found.revision), preview_params(self._db, runs, found.revision)
         )
         metrics = {each: metrics.get(each, known[each].metrics) for each in ids}
-        return found, {each: RelatedData((), metrics[each], tags[each], params=params.get(each, {})) for each in ids}
+        read = {each: RelatedData((), metrics[each], tags[each], params=params.get(each, {})) for each in ids}
+        return found, {each.id: read.get(each.id) or plan.previews[each.id] for each in found}
 
     async def _find_page(
         self,
@@ -133,11 +136,13 @@ class Finder:
         order = as_text("an order", order_by) if isinstance(order_by, str) else as_tuple(order_by, "fields of an order")
         query = repr((type, as_text("a filter", filter), kind, order))
         token = decode_token(page, query, at)
-        plan = await self.build_plan(type, kind, filter, order, token.revision if token is not None else at)
+        plan = await self._validate(type, kind, filter, order, token.revision if token is not None else at)
         plan.every_metric = every_metric
         revision = plan.revision
         after = tuple(token.sort_key) if token is not None else None
-        found = await self._pages.first_objects(plan, limit, after)
+        found = await self._indexed_pages.first_objects(plan, limit, after)
+        if found is None:
+            found = await self._pages.first_objects(await self._with_unmerged(plan), limit, after)
         if token is None:
             await check_order(self._db, self._summaries.tails, plan, found, order)
         next_token = None
@@ -160,6 +165,16 @@ class Finder:
         self, type_name: str | None, kind: Kind | None, source: str, order_by: str | Sequence[str], at: int | None
     ) -> QueryPlan:
         """Parse and validate a query, at a revision or at the newest."""
+        return await self._with_unmerged(await self._validate(type_name, kind, source, order_by, at))
+
+    async def _with_unmerged(self, plan: QueryPlan) -> QueryPlan:
+        if plan.names("metrics"):
+            plan.unmerged = await self._summaries.tails.owners(plan.revision)
+        return plan
+
+    async def _validate(
+        self, type_name: str | None, kind: Kind | None, source: str, order_by: str | Sequence[str], at: int | None
+    ) -> QueryPlan:
         if type_name is not None and at is None:
             typedef, revision = await self._types.type_now(type_name, kind)
             types = [typedef]
@@ -198,5 +213,4 @@ class Finder:
         plan = QueryPlan(sorted(types, key=lambda each: each.number), node, revision, orders, lookup, residual)
         if plan.names("metrics"):
             plan.revision = await self._summaries.with_summaries(plan.revision, at)
-            plan.unmerged = await self._summaries.tails.owners(plan.revision)
         return plan

@@ -68,6 +68,9 @@ class QueryPlan(msgspec.Struct):
     """True if the caller wants all metrics of the results, not only those that the query uses."""
     related: dict[int, RelatedData] = {}
     """The related data of the results so far, if the filter or order needs it."""
+    sort_keys: dict[int, tuple[Any, ...]] = {}
+    previews: dict[int, RelatedData] = {}
+    """What the derived index has supplied: sort keys, and all related data that a table shows."""
 
     @property
     def order(self) -> Field:
@@ -107,6 +110,13 @@ class QueryPlan(msgspec.Struct):
         """Return the value of an object's field."""
         return field_getter(obj, self.related.get(obj.id, NO_RELATED_DATA))(field)
 
+    def has_value(self, obj: AnyObject, order: int) -> bool:
+        """Return True if an object is known to have a value in the sort field with this position."""
+        key = self.sort_keys.get(obj.id, ())
+        if len(key) > 2 * order + 2:
+            return bool(key[2 * order] != NULL_RANK)
+        return self.value(obj, self.orders[order].field) is not None
+
     def retain(self, found: Iterable[AnyObject]) -> None:
         """Drop the related data of all other objects."""
         if self.related:
@@ -114,13 +124,19 @@ class QueryPlan(msgspec.Struct):
 
     def sort_key(self, obj: AnyObject) -> tuple[Any, ...]:
         """Return an object's sort key. It ends with the id, so it is unique."""
+        if obj.id in self.sort_keys:
+            return self.sort_keys[obj.id]
+        return self.sort_key_of(obj.id, field_getter(obj, self.related.get(obj.id, NO_RELATED_DATA)))
+
+    def sort_key_of(self, identity: int, value: Callable[[Field], Any]) -> tuple[Any, ...]:
+        """Like `sort_key`, given the values of the sort fields."""
         key: list[Any] = []
         for field, descending in self.orders:
             if field.key == "id" and not field.entity:
-                key.append(-obj.id if descending else obj.id)
+                key.append(-identity if descending else identity)
                 break  # ids are unique
-            key += _rank(self.value(obj, field), descending)
-        return (*key, obj.id)
+            key += _rank(value(field), descending)
+        return (*key, identity)
 
     def value_at(self, key: tuple[Any, ...], boolean: bool) -> Any:
         """Return the primary field's value in a sort key whose rank is not `NULL_RANK`."""

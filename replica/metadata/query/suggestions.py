@@ -14,7 +14,7 @@ from replica.metadata.model import AnyObject
 from replica.metadata.query.plan import QueryPlan
 from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.database import Database
-from replica.metadata.storage.keys import type_range
+from replica.metadata.storage.keys import type_number, type_range
 
 NOUNS: Final = {"metrics": "metric", "params": "parameter", "tags": "tag", "custom": "custom property"}
 
@@ -31,8 +31,9 @@ async def check_order(
 
     The store is read only when none of the objects found has a value, so a correct order costs nothing.
     """
-    for (field, _), source in zip(plan.orders, [order] if isinstance(order, str) else order, strict=True):
-        if field.entity not in NOUNS or not found or any(plan.value(each, field) is not None for each in found):
+    for at, source in enumerate([order] if isinstance(order, str) else order):
+        field = plan.orders[at].field
+        if field.entity not in NOUNS or not found or any(plan.has_value(each, at) for each in found):
             continue
         if field.entity == "metrics" and any(field.key in typedef.metrics for typedef in plan.types):
             continue  # declared, and not logged yet
@@ -61,8 +62,9 @@ def _suggest(name: str, known: set[str]) -> str:
 async def _names(db: Database, tails: TailReader, plan: QueryPlan, namespace: str) -> AsyncIterator[str]:
     keys, revision = db.keys, plan.revision
     prefix = {"metrics": keys.summaries, "params": keys.params, "tags": keys.tags, "custom": keys.objects}[namespace]
+    unmerged = await tails.owners(revision) if namespace == "metrics" else []
     for typedef in plan.types:
-        for owner in plan.unindexed(typedef) if namespace == "metrics" else ():
+        for owner in (each for each in unmerged if type_number(each) == typedef.number):
             for name in (await tails.read(owner, revision)).names:
                 yield name
         async for page in db.scan(*type_range(prefix, typedef.number), revision):

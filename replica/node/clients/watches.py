@@ -491,10 +491,14 @@ class Watches:
             for stream, ids in streams.items():
                 self._put(stream, WatchUpdate.events(tuple(ids), data, partial=page.partial))
                 stream.wake()
+        ends_silently = not page.batches or page.batches[-1].revision < page.place.after
         for watch in watches:
             watch.cursor = page.place
             del self._behind[watch]
             self._classify(watch)
+            if ends_silently and is_live(watch):  # or the client could not tell that it has caught up
+                self._put(watch.stream, WatchUpdate.progressed((watch.id,), page.place.after))
+                watch.stream.wake()
 
     # ------------------------------------------------------------------------------------------------------ progress
 

@@ -6,7 +6,8 @@ import random
 import pytest
 
 from replica.client import Put
-from replica.metadata.mlflow import MlflowError, run_columns, run_search
+from replica.metadata.index import scans
+from replica.metadata.mlflow import MlflowError
 from replica.metadata.mlflow.entities import Metric, Pair
 from replica.metadata.mlflow.filters import parse_filter, parse_order_by
 from replica.metadata.mlflow.paging import paginate
@@ -126,11 +127,10 @@ async def change_at_random(server, rng, run_id, step):
     )()
 
 
-@pytest.mark.parametrize("index_scan_min", [1, 1000])
-async def test_cached_searches_follow_the_writes_of_another_server(mlflow, other, monkeypatch, index_scan_min):
-    monkeypatch.setattr(run_columns, "INDEX_SCAN_MIN", index_scan_min)
-    monkeypatch.setattr(run_search, "FIRST_BATCH", 2)
-    rng = random.Random(index_scan_min)
+@pytest.mark.parametrize("few_entries", [1, 1000])
+async def test_searches_follow_the_writes_of_another_server(mlflow, other, monkeypatch, few_entries):
+    monkeypatch.setattr(scans, "FEW_ENTRIES", few_entries)
+    rng = random.Random(few_entries)
     filters = ["", "metrics.m > 1", "metrics.m != 2", "tags.t IS NULL", "tags.t LIKE '%b'", "params.p = '0.10'"]
     orders = ["metrics.m", "metrics.n DESC", "tags.t DESC", "params.p", "status", "run_name DESC"]
     run_ids = []
@@ -149,8 +149,7 @@ async def test_cached_searches_follow_the_writes_of_another_server(mlflow, other
         assert found == expected(runs, source, order_by), (step, source, order_by)
 
 
-async def test_a_stale_index_entry_changes_no_result(mlflow, run_id, monkeypatch):
-    monkeypatch.setattr(run_columns, "INDEX_SCAN_MIN", 1)
+async def test_a_stale_index_entry_changes_no_result(mlflow, run_id):
     entry = mlflow.metadata.keys.value_entry("last:m", 5.0, await mlflow.runs.identify(run_id), 1)
     await mlflow.metadata.store.execute(Put(entry, b""))
     assert await mlflow.search.search(["0"], "metrics.m > 1") == ([], None)
@@ -175,14 +174,14 @@ async def test_a_cached_run_follows_its_points_edges_and_neighbours(mlflow, othe
         lambda: md.update(data, digest="changed"),
     ):
         (before,), _ = await mlflow.search.search(["0"])
-        assert (await mlflow.search.search(["0"]))[0][0] is before
+        loads = mlflow.index.statistics.search_loads
+        assert ((await mlflow.search.search(["0"]))[0], mlflow.index.statistics.search_loads) == ([before], loads)
         await change()
         assert (await mlflow.search.search(["0"]))[0] == [await other.reader.get(run_id)] != [before]
 
 
 async def test_a_page_from_the_leading_rows_is_that_of_a_full_sort(mlflow, monkeypatch):
-    monkeypatch.setattr(run_search, "FIRST_BATCH", 2)
-    monkeypatch.setattr(run_search, "SAMPLE_RANK", 4)
+    monkeypatch.setattr(scans, "FEW_ENTRIES", 2)
     rng = random.Random(1)
     for number in range(60):
         run_id = (await mlflow.runs.create("0", start_time=rng.randrange(5))).info.run_id

@@ -1,0 +1,141 @@
+"""The statements that find outdated cells, and read and write cells."""
+
+from __future__ import annotations
+
+import hashlib
+import sqlite3
+import time
+from collections.abc import Iterable, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from replica.metadata.index.changes import ChangeSet
+from replica.metadata.index.definitions import Aspect, Cell, Entry, Projection
+from replica.metadata.index.ranks import rank_of
+from replica.metadata.index.sql import IndexLost, insert_rows, scalar, to_json
+
+PROJECTIONS_MAX: Final = 256
+"""Of one partition; more than one search can use. Beyond that, the least recently used is deleted."""
+
+_AMONG: Final = "id IN (SELECT value FROM json_each(?))"
+
+_entries: Final = msgspec.json.Decoder(list[Entry])
+
+
+def id_of(projection: Projection) -> int:
+    """Return the number under which a projection's cells are stored."""
+    return int.from_bytes(hashlib.sha256(projection.name.encode("utf-8", "surrogatepass")).digest()[:8]) >> 1
+
+
+def listed(numbers: Iterable[int]) -> str:
+    """Return a list of numbers for SQL's ``IN``."""
+    return f"({','.join(f'{number:d}' for number in numbers)})"
+
+
+def select_entries(connection: sqlite3.Connection, source: str, parameters: Sequence[Any] = ()) -> list[Entry]:
+    """Return the rows of ``entries`` that the text after ``FROM`` selects."""
+    query = f"SELECT json_group_array(json_array(entries.id, entries.key)) FROM {source}"
+    return _entries.decode(scalar(connection, query, parameters))
+
+
+class CellTable:
+    """The cells of one projection in some partitions. Each method is a part of a transaction."""
+
+    def __init__(self, projection: Projection, partitions: Iterable[int], revision: int) -> None:
+        self._projection, self._revision = projection, revision
+        self._id, self._partitions = id_of(projection), listed(partitions)
+        self._aspects = listed([Aspect.ANY, *projection.aspects])
+        self._is_outdated = (
+            f"coalesce((SELECT revision FROM cells WHERE entry = entries.id AND projection = {self._id}), -1) <"
+            f" (SELECT coalesce(max(revision), 0) FROM changes WHERE entry = entries.id AND aspect IN {self._aspects})"
+        )
+
+    def register(self, connection: sqlite3.Connection) -> None:
+        """Note that the projection is in use, and make space for it if it is new."""
+        own, now = f"projection = {self._id} AND partition IN {self._partitions}", time.time()
+        connection.execute(f"UPDATE projections SET used = ? WHERE {own}", [now])
+        for statement in self._projection.schema:
+            connection.execute(statement)
+        added = f"SELECT id, {self._id}, 0, ? FROM partitions WHERE id IN {self._partitions}"
+        if connection.execute(f"INSERT OR IGNORE INTO projections {added}", [now]).rowcount:
+            oldest = connection.execute(
+                f"SELECT partition, projection, min(used) FROM projections WHERE partition IN {self._partitions}"
+                f" GROUP BY partition HAVING count(*) > {PROJECTIONS_MAX}"
+            )
+            for partition, projection, _ in oldest.fetchall():
+                for table in ("cells", "projections"):
+                    connection.execute(
+                        f"DELETE FROM {table} WHERE partition = ? AND projection = ?", [partition, projection]
+                    )
+
+    def outdated(self, connection: sqlite3.Connection) -> list[Entry]:
+        """Return all members that lack a current cell."""
+        self.register(connection)
+        own = f"own.projection = {self._id} AND own.partition IN {self._partitions}"
+        found = select_entries(
+            connection,
+            "entries WHERE id IN ("
+            f" SELECT id FROM projections AS own CROSS JOIN entries USING (partition) WHERE {own} AND own.revision = 0"
+            " UNION ALL SELECT entry FROM projections AS own CROSS JOIN changes USING (partition)"
+            f" WHERE {own} AND own.revision > 0 AND aspect IN {self._aspects} AND changes.revision > own.revision"
+            f") AND member AND {self._is_outdated}",
+        )
+        if not found:
+            self.mark_complete(connection)
+        return found
+
+    def outdated_among(self, entries: Sequence[Entry], connection: sqlite3.Connection) -> list[Entry]:
+        """Return those of some entries that lack a current cell."""
+        source = f"entries WHERE {_AMONG} AND {self._is_outdated}"
+        return select_entries(connection, source, [to_json(each.id for each in entries)])
+
+    def mark_complete(self, connection: sqlite3.Connection) -> None:
+        """Record that every member has a current cell."""
+        connection.execute(
+            f"UPDATE projections SET revision = ? WHERE projection = {self._id} AND partition IN {self._partitions}",
+            [self._revision],
+        )
+
+    def write(
+        self, entries: Sequence[Entry], loaded: Sequence[Any], backlog: list[ChangeSet], connection: sqlite3.Connection
+    ) -> None:
+        """Store what `Projection.load` has returned."""
+        cells = [each if isinstance(each, Cell) else Cell(each) for each in loaded]
+        write = self._projection.write
+        query = f"SELECT json_group_array(json_array(id, partition)) FROM entries WHERE {_AMONG}"
+        partitions = dict(msgspec.json.decode(scalar(connection, query, [to_json(each.id for each in entries)])))
+        rows = [
+            (
+                entry.id,
+                self._id,
+                partitions[entry.id],
+                self._revision,
+                rank_of(cell.value if cell.sort_by is ... else cell.sort_by),
+                msgspec.msgpack.encode(None if write else cell.value),
+            )
+            for entry, cell in zip(entries, cells, strict=True)
+        ]
+        insert_rows(connection, "REPLACE INTO cells", rows)
+        if write is not None:
+            write(connection, entries, [cell.value for cell in cells])
+        pairs = zip(entries, cells, strict=True)
+        if dependencies := [(key, int(aspect), entry.id) for entry, cell in pairs for key, aspect in cell.depends]:
+            insert_rows(connection, "INSERT OR IGNORE INTO dependencies", dependencies)
+            for changes in list(backlog):
+                changes.record(connection)
+
+    def read(self, entries: Sequence[Entry], connection: sqlite3.Connection) -> list[Any]:
+        """Return the values of entries that have a cell."""
+        positions, content = connection.execute(
+            "SELECT json_group_array(wanted.key), group_concat(hex(cells.value), '') FROM json_each(?) AS wanted"
+            f" CROSS JOIN cells ON entry = wanted.value AND projection = {self._id}",
+            [to_json(each.id for each in entries)],
+        ).fetchall()[0]
+        array = b"\xdd" + len(entries).to_bytes(4) + bytes.fromhex(content or "")
+        try:
+            values = msgspec.msgpack.decode(array, type=list[self._projection.type])  # type: ignore[name-defined]
+        except msgspec.MsgspecError as error:
+            raise IndexLost(f"a value is damaged ({error})") from None
+        by_position = dict(zip(msgspec.json.decode(positions), values, strict=True))
+        return [by_position[at] for at in range(len(entries))]

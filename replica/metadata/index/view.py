@@ -1,0 +1,156 @@
+"""`View`: some partitions of the index at one revision, for one search."""
+
+from __future__ import annotations
+
+import asyncio
+import sqlite3
+from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Sequence
+from functools import partial
+from itertools import compress
+from typing import Any, Final, TypeVar
+
+from replica.metadata.batching import batched
+from replica.metadata.index.cells import CellTable, listed, select_entries
+from replica.metadata.index.changes import ChangeSet
+from replica.metadata.index.definitions import Aspect, Entry, Key, Projection
+from replica.metadata.index.ranks import CLASSES, UNORDERED, Rank, class_of, rank_of
+from replica.metadata.index.scans import Bound, RankScan
+from replica.metadata.index.sql import SqlFile, scalar
+
+T = TypeVar("T")
+
+LOADED_KEYS: Final = 250
+"""Values that are read from the store at once."""
+
+READ_CELLS: Final = 1000
+SCANNED_ENTRIES_MAX: Final = 4000
+
+BOUNDS_MAX: Final = 4
+"""Bounds that narrow a scan. Each needs its projection for all members."""
+
+
+class View:
+    """Reads the index, and loads from the store what it lacks. Valid only while `DerivedIndex.read` runs."""
+
+    def __init__(self, file: SqlFile, partitions: Collection[int], revision: int, backlog: list[ChangeSet]) -> None:
+        self.revision = revision
+        self.members = f"entries.member AND entries.partition IN {listed(partitions)}"
+        """The condition in SQL that selects the view's rows of the table ``entries``."""
+        self.complete: dict[str, Projection] = {}
+        """The projections that `load` has made current."""
+        self.loads = 0
+        """The number of values that were read from the store."""
+        self._file, self._partitions, self._backlog = file, partitions, backlog
+
+    async def run(self, job: Callable[[sqlite3.Connection], T]) -> T:
+        """Run a transaction on the index's thread. Cancellation interrupts it."""
+        return await self._file.run(job)
+
+    async def entries(self) -> list[Entry]:
+        """Return all members, in no order."""
+        return _distinct(await self.run(lambda connection: select_entries(connection, f"entries WHERE {self.members}")))
+
+    async def load(self, projection: Projection) -> None:
+        """Make a projection current for all members. It costs what has changed since the last time."""
+        if projection.name not in self.complete:
+            cells = self._cells(projection)
+            if outdated := await self.run(cells.outdated):
+                await self._reload(projection, outdated)
+                await self.run(cells.mark_complete)
+            self.complete[projection.name] = projection
+
+    async def values(self, projection: Projection, entries: Sequence[Entry]) -> list[Any]:
+        """Return the value of each entry."""
+        cells, values = self._cells(projection), []
+
+        def read(batch: Sequence[Entry], connection: sqlite3.Connection) -> tuple[list[Entry], list[Any]]:
+            if projection.name not in self.complete:
+                cells.register(connection)
+                if outdated := cells.outdated_among(batch, connection):
+                    return outdated, []
+            return [], cells.read(batch, connection)
+
+        for batch in batched(entries, READ_CELLS):
+            outdated, found = await self.run(partial(read, batch))
+            if outdated:
+                await self._reload(projection, outdated)
+                found = await self.run(partial(cells.read, batch))
+            values += found
+        return values
+
+    async def filter(self, entries: Sequence[Entry], projection: Projection, test: Callable[[Any], Any]) -> list[Entry]:
+        """Return the entries whose values pass a test, which runs on another thread."""
+        found: list[Entry] = []
+        for batch in batched(entries, READ_CELLS):
+            values = await self.values(projection, batch)
+            found += await asyncio.to_thread(list, compress(batch, map(test, values)))
+        return found
+
+    async def scan(
+        self, order: Projection, *, descending: bool = False, start: Any = ..., bounds: Iterable[Bound] = (), count: int
+    ) -> AsyncGenerator[list[Entry], None]:
+        """Yield the members in batches, each of which sorts after the previous one. A batch itself is unsorted.
+
+        Numbers come first, then texts, then all other values. It may yield members that lie before ``start`` or
+        outside the bounds, and omits no other.
+
+        Args:
+            start: the value to begin at.
+            count: the size of the first batch.
+        """
+        narrowing = list(bounds)[:BOUNDS_MAX]
+        for projection, _ in narrowing:
+            await self.load(projection)
+        ranks = RankScan(self._partitions, narrowing)
+        if narrowing and (few := await self.run(ranks.few)) is not None:
+            yield _distinct(few)
+            return
+        await self.load(order)
+        begin = None if start is ... else rank_of(start)
+        for span in CLASSES[-1:] if begin in UNORDERED else CLASSES:
+            first, last = reversed(span) if descending else span
+            if begin is not None and span is not UNORDERED and class_of(begin) is span:
+                first = begin
+            skipped: Rank | None = None
+            while True:
+                entries, skipped = await self.run(partial(ranks.batch, order, (first, last), skipped, count))
+                if entries:
+                    yield _distinct(entries)
+                    count = max(count, min(4 * count, SCANNED_ENTRIES_MAX))
+                if skipped is None:
+                    break
+                first = skipped
+
+    async def changed_after(self, revision: int, aspects: Iterable[Aspect]) -> set[Key] | None:
+        """Return the keys that have joined, or changed in one of these aspects, after a revision.
+
+        Returns None if the index cannot tell: it did not exist yet, or has lost a member since.
+        """
+
+        def read(connection: sqlite3.Connection) -> set[Key] | None:
+            query = f"SELECT max(max(listed, removed)) FROM partitions WHERE id IN {listed(self._partitions)}"
+            if (scalar(connection, query) or 0) > revision:
+                return None
+            source = (
+                "entries WHERE member AND id IN (SELECT entry FROM changes WHERE revision > ?"
+                f" AND partition IN {listed(self._partitions)} AND aspect IN {listed([Aspect.ANY, *aspects])})"
+            )
+            return {entry.key for entry in select_entries(connection, source, [revision])}
+
+        return set() if revision == self.revision else await self.run(read)
+
+    def _cells(self, projection: Projection) -> CellTable:
+        return CellTable(projection, self._partitions, self.revision)
+
+    async def _reload(self, projection: Projection, entries: Sequence[Entry]) -> None:
+        for batch in batched(sorted(entries, key=lambda entry: entry.key), LOADED_KEYS):
+            keys = list(dict.fromkeys(entry.key for entry in batch))
+            loaded = dict(zip(keys, await projection.load(keys, self.revision), strict=True))
+            self.loads += len(keys)
+            values = [loaded[entry.key] for entry in batch]
+            await self.run(partial(self._cells(projection).write, batch, values, self._backlog))
+
+
+def _distinct(entries: list[Entry]) -> list[Entry]:
+    """Keep one entry of a key that is in several partitions."""
+    return list({entry.key: entry for entry in entries}.values())

@@ -1,0 +1,140 @@
+"""What the derived index holds of runs for MLflow's API: the fields of a search, and the runs of its pages."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Any, Final
+
+from replica.metadata.backend import Backend
+from replica.metadata.identifiers import mlflow_experiment_id
+from replica.metadata.index import Aspect, Cell, Projection
+from replica.metadata.lifecycle.experiments import experiments_among
+from replica.metadata.metrics.summaries import latest_points
+from replica.metadata.mlflow import mapping
+from replica.metadata.mlflow.entities import Metric, Run
+from replica.metadata.mlflow.filters import ATTRIBUTE
+from replica.metadata.mlflow.mapping import PARENT_TAG, RUN_NAME_TAG, SPELLING
+from replica.metadata.mlflow.run_reader import RunReader
+from replica.metadata.model import LOGGED_MODEL_TYPE, Artifact, Execution
+from replica.metadata.objects.params import decode_param
+from replica.metadata.objects.spellings import format_param
+from replica.metadata.objects.tags import decode_tag
+from replica.metadata.query.syntax import Field
+from replica.metadata.storage.keys import EdgeCode, trailing_id
+
+_ATTRIBUTE_ASPECTS: Final = {"status": (Aspect.LIVENESS,), "artifact_uri": (Aspect.EDGES,)}
+"""What an attribute depends on besides the object."""
+
+
+class RunProjections:
+    """Defines the projections, and reads their values from the store."""
+
+    def __init__(self, backend: Backend, reader: RunReader) -> None:
+        self._backend, self._db, self._keys = backend, backend.db, backend.keys
+        self._reader = reader
+        aspects = (Aspect.OBJECT, Aspect.LIVENESS, Aspect.PARAMS, Aspect.TAGS, Aspect.EDGES)
+        self.run = Projection("mlflow run", aspects, self._load_runs, Run | None)
+        """A run without its metrics, which change far more often."""
+        self.metrics = Projection("mlflow run metrics", (Aspect.METRICS,), reader.read_metrics, list[Metric])
+
+    def of(self, field: Field) -> Projection:
+        """Return the projection of a field. That of ``dataset`` without a key has all fields of each data set."""
+        name, key = f"mlflow run {field.entity} {field.key}", field.key
+        if field.entity == ATTRIBUTE:
+            return Projection(
+                name, (Aspect.OBJECT, *_ATTRIBUTE_ASPECTS.get(key, ())), partial(self._load_attribute, key)
+            )
+        if field.entity == "metric":
+            return Projection(name, (Aspect.METRICS,), partial(self._load_metric, key))
+        if field.entity == "param":
+            return Projection(name, (Aspect.PARAMS, Aspect.TAGS), partial(self._load_param, key))
+        if field.entity == "dataset":
+            return Projection(name, (Aspect.EDGES,), partial(self._load_datasets, key))
+        if key == RUN_NAME_TAG:
+            return Projection(name, (Aspect.OBJECT,), self._load_names)
+        if key == PARENT_TAG:
+            return Projection(name, (Aspect.TAGS, Aspect.EDGES), self._load_parents)
+        return Projection(name, (Aspect.TAGS,), partial(self._load_tag, key))
+
+    async def _load_runs(self, ids: Sequence[int], revision: int) -> list[Cell | None]:
+        runs = await self._reader.read_linked(ids, revision, with_metrics=False)
+        cells = {}
+        for identity, (run, datasets) in runs.items():
+            run.inputs.model_inputs.clear()  # MLflow returns these only for a single run
+            cells[identity] = Cell(run, depends=[(each, Aspect.OBJECT) for each in datasets])
+        return list(map(cells.get, ids))
+
+    async def _load_attribute(self, name: str, ids: Sequence[int], revision: int) -> list[Any]:
+        reader = self._backend.reader
+        runs = await (reader.objects_at if name == "status" else reader.read_stored)(ids, revision)
+        experiments = await self._read_experiments(ids, revision) if name == "artifact_uri" else {}
+        return [
+            getattr(mapping.to_run_info(run, experiments.get(run.id, "")), name) if isinstance(run, Execution) else None
+            for run in runs
+        ]
+
+    async def _read_experiments(self, ids: Sequence[int], revision: int) -> dict[int, str]:
+        contexts = [[other for other, _ in own] for own in await self._read_edges(ids, EdgeCode.CONTEXTS, revision)]
+        experiments = await experiments_among(self._backend, [each for own in contexts for each in own], revision)
+        return {
+            run: mlflow_experiment_id(*[experiments[each] for each in own if each in experiments])
+            for run, own in zip(ids, contexts, strict=True)
+        }
+
+    async def _load_names(self, ids: Sequence[int], revision: int) -> list[str | None]:
+        return [name or None for name in await self._load_attribute("run_name", ids, revision)]
+
+    async def _load_metric(self, name: str, ids: Sequence[int], revision: int) -> list[float | None]:
+        summaries = await self._backend.summaries.read(ids, [name], revision)
+        return [latest_points(items)[name].value if items else None for items in summaries]
+
+    async def _load_param(self, name: str, ids: Sequence[int], revision: int) -> list[str | None]:
+        items = await self._db.fetch_all([self._keys.param(each, name) for each in ids], revision)
+        values = {each: decode_param(item.value)[1] for each, item in zip(ids, items, strict=True) if item is not None}
+        spellings = dict(zip(values, await self._read_tags(SPELLING + name, list(values), revision), strict=True))
+        return [format_param(values[each], spellings[each]) if each in values else None for each in ids]
+
+    async def _load_tag(self, name: str, ids: Sequence[int], revision: int) -> list[str | None]:
+        return [None] * len(ids) if name.startswith(SPELLING) else await self._read_tags(name, ids, revision)
+
+    async def _read_tags(self, name: str, ids: Sequence[int], revision: int) -> list[str | None]:
+        return list(map(decode_tag, await self._db.fetch_all([self._keys.tag(each, name) for each in ids], revision)))
+
+    async def _load_parents(self, ids: Sequence[int], revision: int) -> list[str | None]:
+        """Read the tag, or else the edge, which is all that a native run has."""
+        tags = dict(zip(ids, await self._read_tags(PARENT_TAG, ids, revision), strict=True))
+        untagged = [each for each, tag in tags.items() if tag is None]
+        edges = await self._read_edges(untagged, EdgeCode.PARENT_RUN, revision)
+        parents = {each: own[0][0] for each, own in zip(untagged, edges, strict=True) if own}
+        runs = await self._backend.reader.read_stored(set(parents.values()), revision)
+        run_ids = {each.id: each.mlflow_id for each in runs if isinstance(each, Execution)}
+        return [run_ids.get(parents[each]) if each in parents else tags[each] for each in ids]
+
+    async def _load_datasets(self, key: str, ids: Sequence[int], revision: int) -> list[Cell]:
+        inputs = await self._read_edges(ids, EdgeCode.INPUTS, revision)
+        used = await self._backend.reader.read_stored({other for own in inputs for other, _ in own}, revision)
+        datasets = {
+            each.id: mapping.to_dataset(each)
+            for each in used
+            if isinstance(each, Artifact) and each.type != LOGGED_MODEL_TYPE
+        }
+
+        def describe(identity: int, role: bytes) -> Any:
+            tags = {each.key: each.value for each in mapping.input_tags(role.decode())}
+            dataset = datasets[identity]
+            fields = {"name": dataset.name, "digest": dataset.digest, "context": tags.get(mapping.CONTEXT_TAG)}
+            return fields[key] if key else fields
+
+        return [
+            Cell(
+                [describe(*edge) for edge in own if edge[0] in datasets],
+                depends=[(other, Aspect.OBJECT) for other, _ in own],
+            )
+            for own in inputs
+        ]
+
+    async def _read_edges(self, ids: Sequence[int], code: bytes, revision: int) -> list[list[tuple[int, bytes]]]:
+        """Return the other end and the role of each run's edges with a code."""
+        edges = await self._db.fetch_prefixes([self._keys.edges_of(each, code) for each in ids], revision)
+        return [[(trailing_id(item.key), item.value) for item in own] for own in edges]

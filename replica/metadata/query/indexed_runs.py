@@ -1,0 +1,92 @@
+"""The partitions of the derived index that hold runs, and the ranks by which a condition narrows them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from functools import partial
+from itertools import compress
+from typing import Final
+
+from replica.metadata.backend import Backend
+from replica.metadata.index import Partition, ranks, topics
+from replica.metadata.model import EXPERIMENT
+from replica.metadata.query.like import literal_prefix
+from replica.metadata.query.syntax import Condition
+from replica.metadata.storage.id_scan import list_ids
+from replica.metadata.storage.keys import EdgeCode, trailing_id, type_number
+
+RANGES_MAX: Final = 400
+"""Constants of an ``IN`` that still narrow a search. SQLite joins at most 500 queries."""
+
+
+def rank_ranges(condition: Condition) -> list[ranks.RankRange] | None:
+    """Return ranges that hold the rank of every value that satisfies a condition, or None if there are no narrow ones."""
+    operator, ends = condition.operator, list(map(ranks.rank_of, condition.constants))
+    if operator in {"=", "IN"} and len(ends) <= RANGES_MAX:
+        found: list[ranks.RankRange] = [(end, end) for end in dict.fromkeys(ends)]
+    elif operator in {"<", "<="}:
+        found = [(ranks.class_of(ends[0])[0], ends[0])]
+    elif operator in {">", ">="}:
+        found = [(ends[0], ranks.class_of(ends[0])[1])]
+    elif operator == "LIKE" and (prefix := literal_prefix(condition.value)):
+        found = [ranks.starting_with(prefix)]
+    else:
+        return None
+    return [*found, ranks.LISTS]  # a list matches if one of its elements does
+
+
+class RunPartitions:
+    """Sets of executions. A member's object may be missing, so a search must test that it exists."""
+
+    def __init__(self, backend: Backend) -> None:
+        self._types, self._db, self._keys = backend.types, backend.db, backend.keys
+        self.all = Partition("runs", [topics.OBJECTS], partial(self._list, self._keys.objects), self._select_existing)
+        self.unassigned = Partition(
+            "runs:unassigned", [topics.OBJECTS, topics.MEMBERSHIPS], self._list_unassigned, self._select_unassigned
+        )
+        """The runs without an experiment."""
+
+    def of_context(self, context: int) -> Partition:
+        """Return the runs of an experiment or another context."""
+
+        async def select(ids: Sequence[int], revision: int) -> Iterable[int]:
+            ids = await self._executions(ids, revision)
+            edges = [self._keys.edge_at(context, EdgeCode.MEMBERS, each) for each in ids]
+            return compress(ids, await self._db.fetch_all(edges, revision))
+
+        members = self._keys.edges_of(context, EdgeCode.MEMBERS)
+        return Partition(f"runs:{context}", [topics.of_context(context)], partial(self._list, members), select)
+
+    async def _numbers(self, revision: int) -> list[int]:
+        return [each.number for each in await self._types.types_at(revision, "execution")]
+
+    async def _executions(self, ids: Sequence[int], revision: int) -> list[int]:
+        numbers = await self._numbers(revision)
+        return [each for each in ids if type_number(each) in numbers]
+
+    async def _list(self, prefix: bytes, revision: int) -> list[int]:
+        return await list_ids(self._db, prefix, await self._numbers(revision), revision)
+
+    async def _select_existing(self, ids: Sequence[int], revision: int) -> list[int]:
+        ids = await self._executions(ids, revision)
+        return list(compress(ids, await self._db.fetch_all(list(map(self._keys.object, ids)), revision)))
+
+    async def _experiment_type(self, revision: int) -> list[int]:
+        return [each.number for each in await self._types.types_at(revision, "context") if each.name == EXPERIMENT]
+
+    async def _list_unassigned(self, revision: int) -> set[int]:
+        db, keys, numbers = self._db, self._keys, await self._numbers(revision)
+        found = set(await list_ids(db, keys.objects, numbers, revision))
+        for each in await list_ids(db, keys.objects, await self._experiment_type(revision), revision):
+            if found:
+                found.difference_update(await list_ids(db, keys.edges_of(each, EdgeCode.MEMBERS), numbers, revision))
+        return found
+
+    async def _select_unassigned(self, ids: Sequence[int], revision: int) -> list[int]:
+        ids, experiment = await self._select_existing(ids, revision), await self._experiment_type(revision)
+        edges = await self._db.fetch_prefixes([self._keys.edges_of(each, EdgeCode.CONTEXTS) for each in ids], revision)
+        return [
+            each
+            for each, own in zip(ids, edges, strict=True)
+            if all(type_number(trailing_id(edge.key)) not in experiment for edge in own)
+        ]
