@@ -54,7 +54,7 @@ READS = {
     "GET experiments/get-by-name": Sample(1, 4, {"experiment_name": "$name"}),
     "GET experiments/search": Sample(1, 3, {"filter": "name LIKE '$name%'", "order_by": "name"}),
     "POST experiments/search": Sample(1, 4, {"filter": "name = '$name' AND tags.k = 'old'"}),
-    "POST experiments/search-datasets": Sample(1, 3, EXPERIMENTS),
+    "POST experiments/search-datasets": Sample(1, 4, EXPERIMENTS),
     "GET runs/get": Sample(1, 10, RUN),
     "POST runs/search": Sample(1, 12, EXPERIMENTS | {"order_by": ["metrics.m"], "run_view_type": "ALL"}),
     "GET metrics/get-history": Sample(1, 5, HISTORY),

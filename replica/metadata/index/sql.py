@@ -144,7 +144,7 @@ class SqlFile:
                 connection = self._open_file(self._stem)
             except (OSError, sqlite3.Error) as error:
                 _LOG.warning(
-                    "cannot keep the search index in %s (%s): using a temporary file", self._stem.parent, error
+                    "the search index will be temporary: cannot use %s (%s)", self._stem.parent, error
                 )
         self._connection = connection = connection or _connect("")
         weakref.finalize(self, connection.close)

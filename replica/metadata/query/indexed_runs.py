@@ -20,7 +20,7 @@ RANGES_MAX: Final = 400
 
 
 def rank_ranges(condition: Condition) -> list[ranks.RankRange] | None:
-    """Return ranges that hold the rank of every value that satisfies a condition, or None if there are no narrow ones."""
+    """Return ranges that hold the ranks of all values that satisfy a condition, or None if it cannot narrow."""
     operator, ends = condition.operator, list(map(ranks.rank_of, condition.constants))
     if operator in {"=", "IN"} and len(ends) <= RANGES_MAX:
         found: list[ranks.RankRange] = [(end, end) for end in dict.fromkeys(ends)]
