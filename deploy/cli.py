@@ -22,6 +22,7 @@ from deploy.drivers.docker import DEFAULT_IMAGE
 from deploy.host_setup import prepare
 from deploy.image import build_image, find_checkout
 from deploy.member_cli import member
+from deploy.members import LEADER_TIMEOUT_S
 from deploy.shaping import SHAPINGS
 from deploy.topology import available
 from replica.cli.recover import WARNING
@@ -241,13 +242,13 @@ def _replica_command(name: str, act: Callable[[Cluster, int], object], done: str
     @cli_errors()
     def command(folder: Path | None, replica: str) -> None:
         found = open_cluster(folder)
-        which = resolve_replica(replica, found.leader)
+        which = resolve_replica(replica, lambda: found.leader(timeout_s=LEADER_TIMEOUT_S))
         act(found, which)
         click.echo(f"replica {which} {done}")
 
 
 _replica_command("kill", Cluster.kill, "is killed", "Kill REPLICA (an id, or 'leader') with SIGKILL.")
-_replica_command("restart", Cluster.restart, "is ready", "Shut REPLICA down and start it again.")
+_replica_command("restart", Cluster.restart, "is ready", "Shut REPLICA (an id, or 'leader') down and start it again.")
 _replica_command("stop", Cluster.stop, "is down", "Shut REPLICA down.")
 _replica_command("start", Cluster.start, "is ready", "Start REPLICA from its data.")
 _replica_command("pause", Cluster.pause, "is paused", "Suspend REPLICA's process.")
@@ -262,7 +263,7 @@ _replica_command("resume", Cluster.resume, "is resumed", "Resume a paused REPLIC
 def logs(folder: Path | None, replica: str, lines: int) -> None:
     """Print the last lines of REPLICA's log."""
     found = open_cluster(folder)
-    for line in found.log_tail(resolve_replica(replica, found.leader), lines):
+    for line in found.log_tail(resolve_replica(replica, lambda: found.leader(timeout_s=LEADER_TIMEOUT_S)), lines):
         click.echo(printable(line))
 
 

@@ -7,6 +7,7 @@ partitions) and `Reconfigurer` (membership changes).
 from __future__ import annotations
 
 import shutil
+import time
 import uuid
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -28,7 +29,7 @@ from deploy.drivers import find_driver, start_script
 from deploy.etcd_reconfiguration import EtcdReconfigurer
 from deploy.hosts import load_hosts
 from deploy.layout import FILE_NAME, ClusterLayout, PlaceLayout, ReplicaLayout, load
-from deploy.members import ProtocolSwitch
+from deploy.members import POLL_S, ProtocolSwitch
 from deploy.network import ClusterNetwork
 from deploy.reconfiguration import Reconfigurer
 from deploy.shaping import LinkRoundTrip, parse_shaping
@@ -230,10 +231,20 @@ class Cluster:
         """Return the status of every replica, running or not."""
         return self._supervisor.status()
 
-    def leader(self) -> int | None:
-        """Return the id of the most up-to-date replica that reports itself as leader, or None."""
-        leading = [s for s in self.status() if s.ready and s.leader == s.replica]
-        return max(leading, key=lambda s: (s.epoch, s.decided)).replica if leading else None
+    def leader(self, *, timeout_s: float = 0.0) -> int | None:
+        """Return the id of the most up-to-date replica that reports itself as leader, or None.
+
+        Waits up to ``timeout_s`` for an election, unless no replica runs or the protocol serves without a leader.
+        """
+        deadline = time.monotonic() + timeout_s
+        while True:
+            statuses = self.status()
+            if leading := [s for s in statuses if s.ready and s.leader == s.replica]:
+                return max(leading, key=lambda s: (s.epoch, s.decided)).replica
+            leaderless = all(s.ready and not s.leader for s in statuses if s.running)
+            if leaderless or time.monotonic() >= deadline:
+                return None
+            time.sleep(POLL_S)
 
     def transfer_leadership(self, leader: int, successor: int) -> None:
         """Make ``leader`` hand over to ``successor``."""

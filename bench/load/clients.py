@@ -21,6 +21,7 @@ from bench.load.pipeline import BareClient
 from replica.addresses import split_address
 from replica.client import AsyncStore, Indefinite, SynodError, Waiter, connect_async
 from replica.client.options import Consistency
+from replica.client.store import count_failovers
 from replica.kv.operations import (
     AnyOperation,
     AnyResult,
@@ -114,6 +115,10 @@ class Client(ABC):
     def outcome(self, error: Exception) -> Outcome:
         """Return ``fail`` if the operation definitely did not take effect, else ``unknown``."""
 
+    def count_failovers(self) -> tuple[int, int]:
+        """Return how often the client has left a replica so far, and how often it has probed for a new leader."""
+        return 0, 0
+
     @abstractmethod
     async def close(self) -> None:
         """Disconnect."""
@@ -164,6 +169,9 @@ class SessionClient(Client):
 
     def outcome(self, error: Exception) -> Outcome:
         return "unknown" if isinstance(error, Indefinite) or not isinstance(error, SynodError) else "fail"
+
+    def count_failovers(self) -> tuple[int, int]:
+        return count_failovers(self._store)
 
     async def close(self) -> None:
         await self._store.close()
@@ -278,6 +286,9 @@ class EtcdClient(Client):
                 self._failover = asyncio.ensure_future(self._log_in_again())
         # etcd applies the writes that take it over its quota, and then reports an error.
         return "fail" if error.status in _NOT_PROPOSED and "space exceeded" not in error.details() else "unknown"
+
+    def count_failovers(self) -> tuple[int, int]:
+        return self._address_index, 0
 
     async def close(self) -> None:
         if self._failover is not None:

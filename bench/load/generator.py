@@ -158,14 +158,17 @@ async def _generate(spec: GeneratorSpec, start_line: asyncio.Future[bytes]) -> G
         gc.collect()
         gc.freeze()  # these objects live for the whole run, so the collector can skip them
         usage = resource.getrusage(resource.RUSAGE_SELF)
+        failovers_before, probes_before = client.count_failovers()
         if open_loop:
             share = max(1, 4096 // spec.clients)
             await driver.open(spec.rate, spec.load.arrivals, seed=spec.seed * 31 + spec.client, in_flight_max=share)
         else:
             await driver.closed(spec.in_flight)
         used = resource.getrusage(resource.RUSAGE_SELF)
+        measured, (failovers, probes) = collector.finish(), client.count_failovers()
+        measured.failovers, measured.leader_probes = failovers - failovers_before, probes - probes_before
         return GeneratorResult(
-            measured=collector.finish(),
+            measured=measured,
             recording=recorder.finish(client.result),
             loaded=preload,
             cpu_user_s=used.ru_utime - usage.ru_utime,

@@ -76,6 +76,8 @@ class Measurements(msgspec.Struct, kw_only=True):
     """Median delay between the intended and the actual send time in an open loop."""
     pauses: list[tuple[float, float]] = []
     """The longest pauses in the measurement interval, in order, in seconds from the start of the run."""
+    failovers: int = 0
+    leader_probes: int = 0
 
 
 class LatencyCollector:
@@ -296,4 +298,6 @@ def _totals(parts: list[tuple[str, Measurements]], window: Window) -> Summary:
         offered=sum(part.offered for _, part in parts) / window.measured_s,
         gap_s=shortest.gap_s,
         gap_open=shortest.gap_open,
+        failovers=sum(part.failovers for _, part in parts),
+        leader_probes=sum(part.leader_probes for _, part in parts),
     )

@@ -22,7 +22,7 @@ def print_brief(result_set: ResultSet, console: Console) -> None:
     """Print the pauses of faults, latency by region and call, or else each target's highest throughput."""
     views = experiments_of(result_set)
     for view in views:
-        if faults := [line for run in view.runs for line in fault_lines(run)]:
+        if faults := [line for run in view.runs if run.faults for line in fault_lines(run)]:
             console.print(literal_text(f"{view.title}:", "bold"))
             for line in faults:
                 console.print(literal_text(f"  {line}"))

@@ -128,7 +128,7 @@ def verdict_short(point: PointView) -> str:
 
 
 def fault_lines(run: RunResult) -> list[str]:
-    """Describe each fault of a run with the pause that clients saw, or with the reason why it failed."""
+    """Describe each fault of a run with the pause that clients saw, or why it failed, and the clients' failovers."""
     lines = []
     for fault in run.faults:
         what = f"{run.deployment.label}: {fault.detail or fault.kind} at {fault.at_s:.1f} s"
@@ -138,6 +138,9 @@ def fault_lines(run: RunResult) -> list[str]:
             lines.append(f"{what}: the longest pause was {fault.pause_ms:,.0f} ms")
         elif fault.kind in RECONFIGURATIONS:
             lines.append(f"{what} did not fall within the measurement interval, so its pause is unknown")
+    if run.summary.failovers or run.summary.leader_probes:
+        failovers = f"client failovers{'' if run.faults else ' without a fault'}: {run.summary.failovers}"
+        lines.append(f"{run.deployment.label}: {failovers}; probes for a new leader: {run.summary.leader_probes}")
     return lines
 
 

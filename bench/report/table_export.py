@@ -80,6 +80,8 @@ def _of_run(result_set: ResultSet, run: RunResult, parameters: list[str]) -> Ite
             f"run_{name}": value
             for name, value in _metrics(run, merged_latencies(run), weighted_latencies(run)).items()
         },
+        "failovers": run.summary.failovers,
+        "leader_probes": run.summary.leader_probes,
     }
     intended = any(entry.origin == "intended" for entry in run.latencies)
     origin = "intended" if intended else "sent"

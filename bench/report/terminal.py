@@ -168,8 +168,9 @@ def print_tables(folder: ResultSet, console: Console | None = None, predictor: P
         converged = [row for point in view.points for row in convergence_rows(point)]
         if converged:
             out.print(convergence_table(view, converged))
-        for run in (run for point in view.points for run in point.usable if run.faults):
-            out.print(literal_text(f"  {run.deployment.label}: {gap_text(run)}"))
+        for run in (run for point in view.points for run in point.usable):
+            if run.faults:
+                out.print(literal_text(f"  {run.deployment.label}: {gap_text(run)}"))
             for line in fault_lines(run):
                 out.print(literal_text(f"  {line}"))
         for reason in dict.fromkeys(reason for point in view.points for reason in point.reasons):

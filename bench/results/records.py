@@ -213,6 +213,10 @@ class Summary(msgspec.Struct, kw_only=True):
     """The longest gap was still open at the end of the measurement interval."""
     samples: float = 0.0
     """The effective sample size of the weighted latencies; 0 if it is ``operations``."""
+    failovers: int = 0
+    """How often a key-value client left a replica that had served it, in the whole run. Without faults, 0 is right."""
+    leader_probes: int = 0
+    """How often a silent replica made Synod's client ask the others for the leader, in the whole run."""
 
 
 class FaultEvent(msgspec.Struct, kw_only=True):

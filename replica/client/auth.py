@@ -225,7 +225,7 @@ async def _supported(request: Awaitable[object]) -> object:
     try:
         return await request
     except InvalidArgument as error:
-        if "cannot be parsed" not in error.reason:
+        if error.reason_code != kv.ReasonCode.UNPARSABLE:
             raise
         raise Unsupported(
             "the replica's release lacks this part of access control; nothing was changed: upgrade all replicas"

@@ -13,9 +13,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from types import MappingProxyType
-from typing import Final
+from typing import Final, TypeVar
 
-from replica.kv.operations import AuthFailure, Failed, Failure
+from replica.kv.operations import AuthFailure, Failed, Failure, ReasonCode
 
 
 class SynodError(Exception):
@@ -25,6 +25,8 @@ class SynodError(Exception):
     """True if the operation may have taken effect, or still may."""
     advice: str = ""
     """What to do next, in a sentence."""
+    reason_code: int = ReasonCode.OTHER
+    """Tells apart errors of one class; see `replica.kv.operations.ReasonCode`."""
 
     def __str__(self) -> str:
         text = super().__str__()
@@ -235,6 +237,25 @@ class ResultForgotten(Indefinite):
     advice = "read what you wanted to change"
 
 
+# --------------------------------------------------------------------------------------------------------- reason codes
+
+E = TypeVar("E", bound=SynodError)
+
+_EARLIER_MESSAGES: Final = (
+    (InvalidArgument, " cannot be parsed", ReasonCode.UNPARSABLE),
+    (InvalidArgument, "under this protocol a request examines at most ", ReasonCode.RANGE_TOO_WIDE),
+    (Unauthenticated, "a token is required, or a user's password or certificate", ReasonCode.ANONYMOUS),
+)
+"""What releases before 0.5, which send no reason code, say instead. This table never grows."""
+
+
+def with_reason_code(error: E, reason_code: int) -> E:
+    """Give ``error`` the reason code that a replica sent. If that is 0, infer it from the replica's message."""
+    inferred = (code for kind, text, code in _EARLIER_MESSAGES if isinstance(error, kind) and text in error.reason)
+    error.reason_code = reason_code or next(inferred, ReasonCode.OTHER)
+    return error
+
+
 # ----------------------------------------------------------------------------------------------- state machine failures
 
 _BY_CODE: Final[Mapping[str, Callable[[str], SynodError]]] = MappingProxyType(
@@ -266,4 +287,7 @@ def error_of(failed: Failed) -> SynodError:
         return Compacted(text, failed.detail)
     if failed.code.startswith(AuthFailure.PREFIX):
         return AuthChangeFailed(text, failed.code)
-    return _BY_CODE.get(failed.code, Refused)(text)
+    error = _BY_CODE.get(failed.code, Refused)(text)
+    return (
+        with_reason_code(error, failed.detail) if failed.code in {Failure.INVALID, Failure.UNAUTHENTICATED} else error
+    )

@@ -38,7 +38,6 @@ from replica.client.watches.engine import WatchOptions
 from replica.client.watches.watch import AsyncWatch
 from replica.kv.operations import (
     KEY_BYTES_MAX,
-    RANGE_TOO_WIDE,
     READ_ONLY,
     REVISION_MAX,
     VALUE_BYTES_MAX,
@@ -67,6 +66,7 @@ from replica.kv.operations import (
     Range,
     Ranged,
     ReadOperation,
+    ReasonCode,
     RevokeLease,
     Simple,
     Transacted,
@@ -321,7 +321,7 @@ class AsyncStore:
         try:
             ranged = await self.read(operation, consistency=consistency, timeout_s=timeout_s)
         except InvalidArgument as error:
-            if RANGE_TOO_WIDE not in str(error):
+            if error.reason_code != ReasonCode.RANGE_TOO_WIDE:
                 raise
             keys = self.range(
                 prefix, first=first, last=last, keys_only=True, consistency=consistency, timeout_s=timeout_s
@@ -745,6 +745,11 @@ def successor_of(store: AsyncStore) -> AsyncStore | None:
 def is_replaceable(store: AsyncStore) -> bool:
     """Return True if a store is bound to its cluster only because it found that one first."""
     return bool(store.cluster) and not store.options.cluster
+
+
+def count_failovers(store: AsyncStore) -> tuple[int, int]:
+    """Return how often a store has left a replica that had served it, and how often it has probed for a new leader."""
+    return store._view.failovers, store._view.leader_probes
 
 
 def _rebuild(kind: Callable[..., R], url: str, options: Options, opener: PortFactory) -> R:

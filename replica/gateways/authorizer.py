@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Any
 
-from replica.client.errors import PermissionDenied, SynodError, Unauthenticated, Unavailable
+from replica.client.errors import PermissionDenied, SynodError, Unauthenticated, Unavailable, with_reason_code
 from replica.kv.auth.records import Principal, Proof
 from replica.kv.auth.rights import denial
 from replica.kv.operations import Get
@@ -23,7 +23,7 @@ __all__ = ["Authorizer", "to_client_error"]
 
 def to_client_error(denied: AccessDenied) -> SynodError:
     """Return the error that the same denial gives when a command is applied."""
-    return (PermissionDenied if denied.known else Unauthenticated)(str(denied))
+    return with_reason_code((PermissionDenied if denied.known else Unauthenticated)(str(denied)), denied.reason_code)
 
 
 class Authorizer:

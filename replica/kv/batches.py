@@ -71,6 +71,10 @@ class MalformedOperation(ValueError):
     """An operation, batch or payload is unparsable or exceeds a limit. Nothing was proposed or changed."""
 
 
+class UnparsableOperation(MalformedOperation):
+    """The bytes are not operations of this release."""
+
+
 class OversizedOperation(MalformedOperation):
     """A well-formed key, value, operation or batch is too large."""
 
@@ -262,7 +266,7 @@ def _unparsable(what: str, error: Exception) -> MalformedOperation:
     # Only msgspec's messages about an exceeded length contain this text.
     if " of length <= " in str(error):
         return OversizedOperation(f"{what} beyond a limit: {error}")
-    return MalformedOperation(f"{what} cannot be parsed: {error}")
+    return UnparsableOperation(f"{what} cannot be parsed: {error}")
 
 
 def only_removes(operations: Sequence[AnyOperation]) -> bool:

@@ -827,8 +827,23 @@ class Failure:
     """
 
 
+class ReasonCode:
+    """Tells apart errors of one code that callers handle differently. Releases before 0.5 send none, which is 0."""
+
+    OTHER: Final = 1
+    UNPARSABLE: Final = 2
+    """The replica cannot decode the request, for example because its release lacks the operation."""
+    RANGE_TOO_WIDE: Final = 3
+    """The request examines more than `KEYED_RANGE_RECORDS_MAX` keys."""
+    ANONYMOUS: Final = 4
+    """Authentication is required, and the client sent no credential."""
+
+
 class Failed(Result, frozen=True, gc=False, tag=10):
-    """The operation was refused, the same way on every replica. ``detail`` is a revision where the code has one."""
+    """The operation was refused, the same way on every replica.
+
+    ``detail`` is a revision where the code has one. For ``invalid`` and ``unauthenticated`` it is a `ReasonCode`, or 0.
+    """
 
     code: str = Failure.INVALID
     message: str = ""

@@ -48,6 +48,7 @@ from .clients.sessions import Sessions
 from .clients.watches import Watches
 from .config import NodeConfig
 from .errors import BadDataDirectory, DataDamaged, NodeFailure
+from .leader.changes import LeaderChanges
 from .leader.duties import LeaderDuties
 from .mainloop.applier import ResultCallback
 from .mainloop.interfaces import LoopHooks, Network, Writer
@@ -139,6 +140,7 @@ class Engine:
             pause=self.pause if self._total_order else None,
         )
         self.duties = LeaderDuties(self)
+        self.leader_changes = LeaderChanges()
         self._on_corrupt_state = on_corrupt_state
         self._tasks: set[asyncio.Task[Any]] = set()
 
@@ -377,6 +379,18 @@ class Engine:
         member = self.driver.configuration.member(leader) if leader else None
         return (0, "") if member is None else (member.replica, self.address_of(member)[1])
 
+    async def await_successor(self, silent: wire.SilentReplica) -> wire.StatusReply:
+        """Wait briefly until a replica other than ``silent`` leads, and return the part of the status about that."""
+        await self.leader_changes.wait_for_successor(silent)
+        reply = wire.StatusReply(cluster=self.config.cluster, replica=self.config.replica)
+        if self.running and not self.availability.reason:  # the client will connect here
+            reply.leader, reply.leader_address = self.leader()
+            reply.epoch, reply.ballot = self.driver.epoch, self.driver.status().ballot
+            reply.revision = self.state.machine.revision
+            for member in self.driver.configuration.members:
+                reply.members.add(replica=member.replica, client_address=self.address_of(member)[1])
+        return reply
+
     def address_of(self, member: Member) -> tuple[str, str]:
         """Return a member's peer and client address. Those in the configuration file override the stored ones."""
         named = self.config.member(member.replica)
@@ -424,6 +438,7 @@ class Engine:
             local_reads=self._total_order,
             leader=leader,
             leader_address=leader_address,
+            ballot=self.driver.status().ballot,
             endpoints=self.endpoints_of(configuration),
         )
 

@@ -30,6 +30,7 @@ from replica.client.transport.adapter import as_callback_stream
 from replica.client.transport.background import spawn_background
 from replica.client.transport.connector import Connector
 from replica.client.transport.discovery import ClusterView
+from replica.client.transport.failover import LeaderProbe
 from replica.client.transport.idle_backoff import IdleBackoff
 from replica.client.transport.interface import CallbackStream, ClientStream, Port, StreamLost, is_starting
 from replica.client.transport.reconnect import Reconnect, reconnect_after
@@ -119,6 +120,14 @@ class Connection:
         self._pinned = pinned
         members = ClusterView() if pinned else self._view  # a pinned replica may lag, and announce former members
         self._connector = Connector(port, members, timeout_s=stall_s, shuffle=not follow_leader)
+        self._leader_probe = LeaderProbe(
+            port,
+            self._connector.discovery,
+            self._view,
+            stall_s=stall_s,
+            silence_s=lambda: self.engine.silence_s(self._loop.time()),
+            leave=self._disconnect,
+        )
         self.pings = Pings(self._wake, stall_s)
         self.on_cluster_change: Callable[[], None] = lambda: None
         """Called when the connected replica, the members or the protocol may have changed."""
@@ -278,6 +287,7 @@ class Connection:
         self._sweeper = None
         if not is_starting(self._port):
             self.engine.expire(self._loop.time(), self._connector.discovery.diagnosis())
+            self._leader_probe.poll()
         self._after_engine()
         if not self.engine.idle:
             self._schedule_sweep()
@@ -329,6 +339,7 @@ class Connection:
         for task in tasks:
             task.cancel()
         await asyncio.wait(tasks)
+        await self._leader_probe.close()
         # Retrieve the cancellation: its traceback would keep the stream and its channel alive.
         with suppress(asyncio.CancelledError):
             self._supervisor.result()
@@ -348,8 +359,13 @@ class Connection:
                 hello.cluster = self.engine.redirected_by  # behind NAT, a hinted address may lead to another cluster
             if discovery.avoided and (self._probing is None or self._probing.done()):
                 self._probing = spawn_background(self._loop, self._probe_avoided(), "synod-probe")
+            answers = self.engine.answers
             opened = await self._connector.open(endpoint, hello)
+            self._leader_probe.opened(endpoint, hello.cluster, chosen=self._connector.seeks_nearer)
             reconnect = opened if isinstance(opened, Reconnect) else await self._run_stream(opened, endpoint)
+            self._leader_probe.detached()
+            if self.engine.answers != answers and not (reconnect.stay or reconnect.nearer or self._closing):
+                self._view.failovers += 1
             self.engine.detached(reconnect.describe(endpoint))
             if (error := self._connector.disconnected(endpoint, reconnect)) is not None:
                 self.engine.fail_all(error, MaybeCommitted(reconnect.reason))
@@ -469,6 +485,8 @@ class Connection:
         if welcome and engine.attached:
             self._view.cluster = self._view.cluster or engine.cluster
             self._idle_backoff.reset()
+            if not self._pinned:  # `ReadRouter` gives up on that one
+                self._leader_probe.welcomed(self._endpoint, frame.welcome)
             self.pings.restart(supported=frame.welcome.local_reads and len(engine.endpoints) > 1)
             if engine.seeks_nearest and not self._measured and len(engine.endpoints) > 1:
                 self._measured = True

@@ -50,7 +50,7 @@ from typing import Final, Generic, TypeVar
 from replica.client.errors import Indefinite, NotCommitted, SessionLost, Unavailable
 from replica.client.session.frames import Completion, FrameBuilder, Limits, decode_results
 from replica.client.session.reads import LOCAL, ReadTracker
-from replica.client.session.rejections import PERMANENT, reason_of
+from replica.client.session.rejections import PERMANENT, permanent_error, reason_of
 from replica.client.session.writes import WriteTracker
 from replica.client.transport.reconnect import MISMATCHES, Reconnect, nearer_endpoint
 from replica.kv.operations import KEY_BYTES_MAX, Failed, Failure
@@ -124,6 +124,8 @@ class SessionEngine(Generic[T]):
         self._paused_until = 0.0
         self._overload_pauses = 0
         self._last_received = 0.0
+        self._silent_since: float | None = None
+        """Set while the replica has not responded since an operation timed out, so that its silence spans retries."""
         self._reconnect: Reconnect | None = None
         self._nearer_address = ""
         """The replica to switch to once the writes in flight are answered."""
@@ -181,6 +183,7 @@ class SessionEngine(Generic[T]):
         self._reconnect = None
         self._nearer_address = ""
         self._paused_until = 0.0
+        self._silent_since = None
         self.writes.detached(reason)
         self.reads.detached()
 
@@ -259,7 +262,7 @@ class SessionEngine(Generic[T]):
     def received(self, frame: ServerFrame, now: float) -> None:
         """Handle a frame. Raises `ValueError` if it is invalid; the caller must then close the stream."""
         if frame.results or self._shows_progress(frame):
-            self._last_received = now
+            self._last_received, self._silent_since = now, None
         if frame.HasField("welcome"):
             self._welcome(frame.welcome)
         if frame.endpoints:
@@ -366,9 +369,11 @@ class SessionEngine(Generic[T]):
         if code == Code.SESSION_UNKNOWN:
             self.session_lost(reason)
             return
-        if code == Code.TOO_LARGE and self._frames.limits.key_bytes_max < KEY_BYTES_MAX and "upgrade" not in reason:
+        # A replica that sends reason codes says itself when an upgrade would help, and so do some earlier releases.
+        lacks_advice = not rejection.reason_code and "upgrade" not in reason
+        if code == Code.TOO_LARGE and self._frames.limits.key_bytes_max < KEY_BYTES_MAX and lacks_advice:
             reason += "; if the replica runs an earlier release, finish the upgrade of all replicas for larger limits"
-        permanent = PERMANENT.get(code) if rejection.definite else None
+        permanent = permanent_error(rejection, reason) if rejection.definite and code in PERMANENT else None
         if code == Code.OVERLOADED and rejection.definite:
             self._pause(now)
         elif permanent is None:
@@ -376,7 +381,7 @@ class SessionEngine(Generic[T]):
         if rejection.count:
             self.writes.rejected(rejection, reason)
         elif rejection.read_id:
-            self.reads.rejected(rejection.read_id, code, permanent, reason)
+            self.reads.rejected(rejection.read_id, code, permanent)
         elif code == Code.OVERLOADED:
             self._request_reconnect(Reconnect(reason))
         elif permanent is not None:
@@ -423,13 +428,30 @@ class SessionEngine(Generic[T]):
 
         Without exactly-once, reconnecting would fail the writes in flight, so only a missed deadline triggers it.
         """
-        writes, reads = self.writes.batches, self.reads.batches
-        waiting = any(batch.sent for batch in writes.values()) or any(batch.sent for batch in reads.values())
-        silent = now - self._last_received >= self._stall_s
-        may_leave = self.writes.exactly_once or not writes
-        stuck = self._attaching if not self.attached else (waiting and may_leave) or timed_out
-        if stuck and silent:
+        if timed_out and self._silent_since is None:
+            self._silent_since = self._last_received
+        stuck = self._attaching if not self.attached else (self._awaits_answer and self._may_leave) or timed_out
+        if stuck and now - self._last_received >= self._stall_s:
             self._request_reconnect(Reconnect(f"no answer for {now - self._last_received:.1f} s"))
+
+    def silence_s(self, now: float) -> float:
+        """Return for how long a response has been awaited; 0 if none is, or if leaving would fail a write."""
+        if not self.attached:
+            return now - self._last_received if self._attaching else 0.0
+        if not self._may_leave:
+            return 0.0
+        if self._silent_since is not None:
+            return now - self._silent_since
+        return now - self._last_received if self._awaits_answer else 0.0
+
+    @property
+    def _awaits_answer(self) -> bool:
+        writes, reads = self.writes.batches, self.reads.batches
+        return any(batch.sent for batch in writes.values()) or any(batch.sent for batch in reads.values())
+
+    @property
+    def _may_leave(self) -> bool:
+        return self.writes.exactly_once or not self.writes.batches
 
     def fail_all(self, definite: NotCommitted, indefinite: Indefinite) -> None:
         """Fail every operation: with ``indefinite`` if it may have taken effect, else with ``definite``."""

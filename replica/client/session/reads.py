@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable
 from typing import Any, Final, Generic, TypeVar
 
 from replica.client.errors import NotCommitted, Overloaded, Unavailable
@@ -183,8 +182,8 @@ class ReadTracker(Generic[T]):
         fitting = READ_RESULT_BYTES * count // (len(results) + 1)
         self._batch_size = max(1, min(fitting, 4 * max(count, self._batch_size)))
 
-    def rejected(self, read_id: int, code: int, permanent: Callable[[str], NotCommitted] | None, reason: str) -> None:
-        """Handle a rejected batch. ``permanent`` is the error class if a retry would be rejected too."""
+    def rejected(self, read_id: int, code: int, permanent: NotCommitted | None) -> None:
+        """Handle a rejected batch. ``permanent`` is the error if a retry would be rejected too."""
         batch = self.batches.get(read_id)
         if batch is None:
             return
@@ -198,7 +197,7 @@ class ReadTracker(Generic[T]):
             self._add_singles(batch)
             return
         self._outstanding -= len(batch.tokens)
-        self._frames.completed.append((batch.tokens, permanent(reason)))
+        self._frames.completed.append((batch.tokens, permanent))
 
     def _add_singles(self, batch: ReadBatch[T]) -> None:
         """Resend the uncompleted reads of ``batch`` individually."""

@@ -16,9 +16,10 @@ from replica.client.errors import (
     Unauthenticated,
     Unsupported,
     WrongCluster,
+    with_reason_code,
 )
 from replica.kv.operations import Failure
-from replica.wire.typed import Code
+from replica.wire.typed import Code, Rejection
 
 PERMANENT: Final[Mapping[int, Callable[[str], NotCommitted]]] = MappingProxyType(
     {
@@ -43,6 +44,11 @@ CLUSTER_WIDE: Final = frozenset({Code.UNSUPPORTED})
 
 NOT_RECORDED: Final = frozenset({Failure.CROWDED, Failure.WINDOW, Failure.UNAUTHENTICATED})
 """Failures that the session does not record as executed: another attempt may still take effect."""
+
+
+def permanent_error(rejection: Rejection, reason: str) -> NotCommitted:
+    """Return the exception for a rejection whose code is `PERMANENT`."""
+    return with_reason_code(PERMANENT[rejection.code](reason), rejection.reason_code)
 
 
 def reason_of(code: int, message: str) -> str:

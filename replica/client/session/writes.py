@@ -28,7 +28,7 @@ from replica.client.session.frames import (
     spans,
     split_marks,
 )
-from replica.client.session.rejections import CLUSTER_WIDE, NOT_RECORDED, PER_OPERATION, PERMANENT
+from replica.client.session.rejections import CLUSTER_WIDE, NOT_RECORDED, PER_OPERATION, PERMANENT, permanent_error
 from replica.kv.operations import AnyResult, Failed
 from replica.wire.typed import ClientFrame, Code, Rejection
 
@@ -286,7 +286,7 @@ class WriteTracker(Generic[T]):
                     batch, start, end, MaybeCommitted(f"an earlier attempt has an unknown outcome, then: {reason}")
                 )
             else:
-                self._fail(batch, start, end, PERMANENT[rejection.code](reason))
+                self._fail(batch, start, end, permanent_error(rejection, reason))
         elif self.exactly_once or (whole and batch.open == batch.count):
             batch.rejected_offsets.update(range(start, end))
             batch.overload_reason = reason if rejection.code == Code.OVERLOADED else ""

@@ -26,6 +26,8 @@ class Connector:
             randomness.shuffle(endpoints)
         self.discovery = Discovery(endpoints, randomness, view)
         self.mismatches = MismatchTracker()
+        self.seeks_nearer = False
+        """The next endpoint was chosen for being near."""
 
     async def next_endpoint(self) -> str:
         """Return the endpoint to try, after the backoff delay."""
@@ -49,9 +51,13 @@ class Connector:
     def disconnected(self, endpoint: str, reconnect: Reconnect) -> NotCommitted | None:
         """Record why a stream ended or did not open. Return an error for all operations if retrying is pointless."""
         reason = reconnect.describe(endpoint)
+        self.seeks_nearer = reconnect.nearer
         if reconnect.stay:
             self.discovery.stay()
         elif reconnect.nearer:
+            self.discovery.visit(reconnect.hint)
+        elif reconnect.superseded:
+            self.discovery.failed(endpoint, reason)
             self.discovery.visit(reconnect.hint)
         else:
             self.discovery.failed(endpoint, reason)

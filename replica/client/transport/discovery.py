@@ -48,6 +48,10 @@ class ClusterView:
         """True once advertised addresses are known to work: one is a seed, or has responded to the client."""
         self.forwarded = False
         """True once the client has been served by a leader whose address it could not reach."""
+        self.failovers = 0
+        """How often a connection has lost or given up a replica that had served it."""
+        self.leader_probes = 0
+        """How often a silent replica has made a connection ask the others for the leader."""
 
 
 class MismatchTracker:

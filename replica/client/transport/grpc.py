@@ -21,6 +21,7 @@ from replica.wire.typed import (
     ClientFrame,
     Hello,
     ServerFrame,
+    SilentReplica,
     StatusReply,
     StatusRequest,
     method_path,
@@ -167,14 +168,16 @@ class GrpcPort:
         return stream
 
     async def status(self, endpoint: str) -> StatusReply:
+        return await self._status(endpoint, StatusRequest(measure_space=measuring_space.get()))
+
+    async def await_successor(self, endpoint: str, silent: SilentReplica) -> StatusReply:
+        return await self._status(endpoint, StatusRequest(await_successor=silent))
+
+    async def _status(self, endpoint: str, request: StatusRequest) -> StatusReply:
         metadata = self._metadata(endpoint)
         channel = self._channel(endpoint)
         try:
-            return StatusReply.FromString(
-                await channel.unary(
-                    _STATUS, StatusRequest(measure_space=measuring_space.get()).SerializeToString(), metadata=metadata
-                )
-            )
+            return StatusReply.FromString(await channel.unary(_STATUS, request.SerializeToString(), metadata=metadata))
         except RpcError as error:
             raise stream_error(endpoint, error.status, error.details()) from None
         finally:

@@ -21,6 +21,9 @@ If a stream also implements `CallbackStream`, which is cheaper, the client uses 
 
 A port that runs its own replica may have two more attributes. While ``starting`` is true, no operation times out.
 ``advice`` replaces the advice of `Unavailable`, which is about a cluster.
+
+A port may have ``await_successor(endpoint, silent)``, a `Port.status` with ``StatusRequest.await_successor``. Without
+it, the client polls `Port.status` while a leader is silent.
 """
 
 from __future__ import annotations

@@ -24,6 +24,8 @@ class Reconnect(msgspec.Struct, frozen=True):
     """The error class if the replica rejects the client permanently: wrong cluster, wire version or credentials."""
     nearer: bool = False
     """``hint`` is a nearer replica, not the leader."""
+    superseded: bool = False
+    """The replica is silent, and the one at ``hint`` knows a newer leader."""
 
     def describe(self, endpoint: str) -> str:
         """Return the reason, prefixed with the endpoint."""

@@ -2,6 +2,9 @@
 
 A supervisor task opens streams while watches exist, with one reader and one writer task per stream. Individual watches
 have no task.
+
+A stream without events is silent too, so a third task pings it. Its watches move to another replica when a newer leader
+is known (`replica.client.transport.failover`), or when a ping stays unanswered for ``stall_s``.
 """
 
 from __future__ import annotations
@@ -10,18 +13,27 @@ import asyncio
 import logging
 from contextlib import suppress
 from copy import copy
+from typing import Final
 
 from replica import __version__
 from replica.client.errors import Closed
 from replica.client.transport.background import spawn_background
 from replica.client.transport.connector import Connector
 from replica.client.transport.discovery import ClusterView
+from replica.client.transport.failover import LeaderProbe
 from replica.client.transport.interface import ClientStream, Port, StreamLost
 from replica.client.transport.reconnect import Reconnect, reconnect_after
 from replica.client.watches.engine import WatchEngine, WatchOptions, WatchState
 from replica.kv.operations import WatchBatch
+from replica.wire.typed import ClientFrame
 
 logger = logging.getLogger("replica.client")
+
+PING_IDLE_S: Final = 1.0
+"""A stream with watches is pinged after this long without a frame."""
+
+CHECK_S: Final = 0.05
+"""Interval between checks while a welcome or a pong is awaited."""
 
 Future = asyncio.Future
 
@@ -37,6 +49,14 @@ class WatchConnection:
         self.engine = WatchEngine(client=f"synod-python/{__version__}", cluster=cluster, region=region, zone=zone)
         self._view = view or ClusterView()
         self._connector = Connector(port, self._view, timeout_s=stall_s, shuffle=True)
+        self._leader_probe = LeaderProbe(
+            port, self._connector.discovery, self._view, stall_s=stall_s, silence_s=self._silence_s, leave=self._leave
+        )
+        self._superseded: Reconnect | None = None
+        self._received_at = 0.0
+        self._awaited_since: float | None = None
+        """When the unanswered handshake or ping was sent."""
+        self._answers_pings = self._ping_due = False
         self._waiter: Future[None] | None = None
         self._awake = False
         self._answers = 0
@@ -73,6 +93,7 @@ class WatchConnection:
         await asyncio.wait([self._supervisor])
         with suppress(asyncio.CancelledError):
             self._supervisor.result()
+        await self._leader_probe.close()
         self.engine.detached()
         self.engine.fail_all(Closed("the store was closed"))
         if self._retry is not None:
@@ -105,14 +126,21 @@ class WatchConnection:
             self.engine.cluster = self.engine.cluster or self._view.cluster
             opened = await self._connector.open(endpoint, self.engine.begin_attach())
             reconnect = opened if isinstance(opened, Reconnect) else await self._run_stream(opened, endpoint)
+            self._leader_probe.detached()
             self.engine.detached()
             if (error := self._connector.disconnected(endpoint, reconnect)) is not None:
                 self.engine.fail_all(error)
 
     async def _run_stream(self, stream: ClientStream, endpoint: str) -> Reconnect:
         """Use the stream until it ends or the engine requests another, and return the reason."""
-        reader = spawn_background(self._loop, self._read(stream), "synod-watches-read")
-        tasks = [reader, spawn_background(self._loop, self._send(stream), "synod-watches-send")]
+        self._leader_probe.opened(endpoint, self.engine.cluster, chosen=self._connector.seeks_nearer)
+        self._superseded, self._awaited_since = None, self._loop.time()
+        self._answers_pings = self._ping_due = False
+        tasks = [
+            spawn_background(self._loop, self._read(stream, endpoint), "synod-watches-read"),
+            spawn_background(self._loop, self._send(stream), "synod-watches-send"),
+            spawn_background(self._loop, self._detect_silence(), "synod-watches-ping"),
+        ]
         outcomes: list[object] = []
         try:
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -125,27 +153,53 @@ class WatchConnection:
         for outcome in outcomes:
             if isinstance(outcome, Exception) and not isinstance(outcome, StreamLost):
                 logger.error("watches at %s failed", endpoint, exc_info=outcome)
-        error = next(task for task in tasks if task in done).exception()
-        return reader.result() if error is None else reconnect_after(error)  # the writer only ends by raising
+        first = next(task for task in tasks if task in done)
+        error = first.exception()
+        return first.result() if error is None else reconnect_after(error)
 
-    async def _read(self, stream: ClientStream) -> Reconnect:
+    async def _detect_silence(self) -> Reconnect:
+        """Ping an idle stream, and return once its replica must be given up."""
+        while self._superseded is None:
+            if self._silence_s() >= self._stall_s:
+                return Reconnect(f"no {'answer' if self.engine.attached else 'welcome'} within {self._stall_s:g} s")
+            self._leader_probe.poll()
+            now = self._loop.time()
+            if self._awaited_since is not None:
+                await asyncio.sleep(CHECK_S)
+            elif now < self._received_at + PING_IDLE_S:
+                await asyncio.sleep(self._received_at + PING_IDLE_S - now)
+            elif self._answers_pings and not self.engine.idle:
+                self._awaited_since, self._ping_due = now, True
+                self.wake()
+            else:
+                await asyncio.sleep(PING_IDLE_S)
+        return self._superseded
+
+    def _silence_s(self) -> float:
+        return 0.0 if self._awaited_since is None else self._loop.time() - self._awaited_since
+
+    def _leave(self, reconnect: Reconnect) -> None:
+        self._superseded = reconnect
+
+    async def _read(self, stream: ClientStream, endpoint: str) -> Reconnect:
         engine, receive = self.engine, stream.receive
         while True:
             welcome = not engine.attached
+            frame = await receive()
+            self._received_at = self._loop.time()
             try:
-                async with asyncio.timeout(self._stall_s if welcome else None):
-                    frame = await receive()
-            except TimeoutError:
-                raise StreamLost(f"no welcome within {self._stall_s:g} s") from None
-            try:
-                engine.received(frame, self._loop.time())
+                engine.received(frame, self._received_at)
             except ValueError as error:
                 raise StreamLost(f"the replica sent an invalid frame: {error}") from None
+            if engine.attached:
+                self._awaited_since = None
             if frame.endpoints or (welcome and engine.attached):
                 self._connector.discovery.learn(engine.endpoints)
             if welcome and engine.attached:
                 self._view.cluster = self._view.cluster or engine.cluster
                 self._connector.mismatches.clear()
+                self._leader_probe.welcomed(endpoint, frame.welcome)
+                self._answers_pings = frame.welcome.local_reads and len(engine.endpoints) > 1
             if engine.answers != self._answers:
                 self._answers = engine.answers
                 self._connector.discovery.progress()
@@ -153,8 +207,12 @@ class WatchConnection:
                 return reconnect
             self.wake()
 
-    async def _send(self, stream: ClientStream) -> None:
+    async def _send(self, stream: ClientStream) -> Reconnect:
+        """Send requests until the stream raises `StreamLost`."""
         while True:
+            if self._ping_due:
+                self._ping_due = False
+                await stream.send(ClientFrame(ping=True))
             now = self._loop.time()
             frame = self.engine.next_frame(now)
             if frame is not None:

@@ -8,8 +8,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from replica.client import errors as client
-from replica.kv.auth.state import ANONYMOUS
-from replica.kv.operations import AuthFailure
+from replica.kv.operations import AuthFailure, ReasonCode
 from replica.rpc import RpcError, Status
 
 __all__ = ["to_rpc_error"]
@@ -110,7 +109,7 @@ def to_rpc_error(error: client.SynodError) -> RpcError:
     """Convert a Synod error to the error that an etcd client receives."""
     if isinstance(error, client.Importing):
         return RpcError(Status.UNAVAILABLE, f"synod: {error.reason}")
-    if isinstance(error, client.Unauthenticated) and ANONYMOUS in error.reason:
+    if isinstance(error, client.Unauthenticated) and error.reason_code == ReasonCode.ANONYMOUS:
         # On INVALID_TOKEN, a client without a user name would try a hundred times to get a new token.
         return USER_EMPTY.error()
     if isinstance(error, client.AuthChangeFailed) and error.code in _BY_AUTH_FAILURE:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from replica.kv import operations as kv
 from replica.kv.batches import Payload
+from replica.kv.features import LEVEL_4
 from replica.kv.history import History
 
 from .rights import denial, has_full_access
-from .state import AuthState
+from .state import ANONYMOUS, AuthState
 
 
 def unwrap_authorized(state: AuthState, payload: Payload) -> Payload | None:
@@ -70,6 +71,9 @@ class CommandAuthorizer:
             return None
         rights = self._state.resolve(principal)
         if isinstance(rights, str):
-            return kv.Failed(self._history.revision, kv.Failure.UNAUTHENTICATED, rights)
+            # Sessions record this result, so it has a reason code only where all replicas add one.
+            anonymous = rights is ANONYMOUS and self._history.feature_level >= LEVEL_4
+            detail = kv.ReasonCode.ANONYMOUS if anonymous else 0
+            return kv.Failed(self._history.revision, kv.Failure.UNAUTHENTICATED, rights, detail)
         reason = "" if has_full_access(rights, (operation,)) else denial(rights, operation, self._history)
         return kv.Failed(self._history.revision, kv.Failure.PERMISSION_DENIED, reason) if reason else None

@@ -31,6 +31,7 @@ from replica.kv.operations import (
     Put,
     Range,
     Ranged,
+    ReasonCode,
     Simple,
     Transacted,
     Transaction,
@@ -94,7 +95,7 @@ class Evaluation(OperationChecks):
                 if isinstance(operation, Range):
                     self._range(operation)
         except OperationFailed as failure:
-            return failure.message == RANGE_TOO_WIDE
+            return (failure.code, failure.detail) == (Failure.INVALID, ReasonCode.RANGE_TOO_WIDE)
         return False
 
     # ---------------------------------------------------------------------------------------------------- operations
@@ -222,6 +223,6 @@ class Evaluation(OperationChecks):
         for item in items:
             self.examined += 1
             if self._limited and self.examined > KEYED_RANGE_RECORDS_MAX:
-                raise OperationFailed(Failure.INVALID, RANGE_TOO_WIDE)
+                raise OperationFailed(Failure.INVALID, RANGE_TOO_WIDE, ReasonCode.RANGE_TOO_WIDE)
             if item is not None:
                 yield item

@@ -121,6 +121,8 @@ class AdminService(wire.AdminServicer):
     async def Status(self, request: wire.StatusRequest, context: Any) -> wire.StatusReply:  # noqa: N802
         """Return the replica's status. Works in every state."""
         engine = self._engine
+        if request.HasField("await_successor"):
+            return await engine.await_successor(request.await_successor)
         storage = self._disk.storage
         self._housekeeper.monitor.check()
         reply = wire.StatusReply(

@@ -32,6 +32,7 @@ import msgspec
 from replica.kv.auth.records import FULL_RIGHTS, SYSTEM_PRINCIPAL, Principal, Rights, Token
 from replica.kv.auth.records import Level as Role
 from replica.kv.auth.rights import interval_denial, level_denial, token_rights
+from replica.kv.operations import ReasonCode
 from replica.passwords import hash_token, parse_password_token
 from replica.textfiles import TextFileError, parse_toml, read_text
 from replica.transport.security import CertificateFields, common_name
@@ -68,9 +69,10 @@ class TokenFileError(Exception):
 class AccessDenied(Exception):
     """Authentication failed or, if ``known``, an authenticated client lacks permission."""
 
-    def __init__(self, message: str, *, known: bool = True) -> None:
+    def __init__(self, message: str, *, known: bool = True, reason_code: int = ReasonCode.OTHER) -> None:
         super().__init__(message)
         self.known = known
+        self.reason_code = reason_code
 
     @property
     def code(self) -> wire.Code:

@@ -108,7 +108,7 @@ class AccessControl:
         if grant is None or not self.is_current(grant):
             if not (token or certificate in self._auth.users):
                 unknown = f", and its certificate names no user: {certificate!r}" if certificate else ""
-                raise AccessDenied(ANONYMOUS + unknown, known=False)
+                raise AccessDenied(ANONYMOUS + unknown, known=False, reason_code=kv.ReasonCode.ANONYMOUS)
             principal = (
                 Principal(Proof.TOKEN, hash_token(token)) if token else Principal(Proof.CERTIFICATE, certificate)
             )
@@ -206,7 +206,8 @@ class AccessControl:
                 name, expires_at = own.user, auth.expiry_of(digest)
         encoded = principal.encode()
         if isinstance(rights := auth.resolve(encoded), str):
-            raise AccessDenied(rights, known=False)
+            reason_code = kv.ReasonCode.ANONYMOUS if rights is ANONYMOUS else kv.ReasonCode.OTHER
+            raise AccessDenied(rights, known=False, reason_code=reason_code)
         grant = Grant(
             name=name,
             role=rights.level,
@@ -236,7 +237,7 @@ class AccessControl:
         if grant is not None and self.is_current(grant):
             return grant
         if grant is None or (principal := decode_principal(grant.principal)) is None:
-            raise AccessDenied(ANONYMOUS, known=False)
+            raise AccessDenied(ANONYMOUS, known=False, reason_code=kv.ReasonCode.ANONYMOUS)
         if self.tokens is not None and grant.file_entry is not None and grant.digest not in self._auth.tokens:
             self.tokens.check(grant.file_entry)
         return self.grant_of(principal)

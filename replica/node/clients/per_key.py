@@ -29,7 +29,7 @@ from replica.kv.outcomes import Outcome
 from replica.wire import typed as wire
 
 from .reads import Reads
-from .rejections import error_code
+from .rejections import refusal_of
 from .sessions import Sessions
 from .stream import ClientStream, PendingRead
 from .writes import Writes
@@ -54,7 +54,7 @@ class PerKeyWrites(Writes):
         try:
             operations = batches.validate_batch(batch.operations, batch.count)
         except batches.MalformedOperation as error:
-            self.refuse(stream, batch, error_code(error), str(error))
+            self.refuse(stream, batch, *refusal_of(error))
             return
         if self._refuse_if_forbidden(stream, batch, operations):
             return
@@ -84,7 +84,7 @@ class PerKeyWrites(Writes):
                 self.refuse(stream, batch, wire.Code.TOO_LARGE, FOOTPRINT_TOO_LARGE)
                 return
             if type(operation) is kv.Transaction and self._backend.state.is_too_wide(operation):
-                self.refuse(stream, batch, wire.Code.TOO_LARGE, kv.RANGE_TOO_WIDE)
+                self.refuse(stream, batch, wire.Code.TOO_LARGE, kv.RANGE_TOO_WIDE, kv.ReasonCode.RANGE_TOO_WIDE)
                 return
         parts = split_batch(
             operations,
@@ -160,13 +160,13 @@ class PerKeyReads(Reads):
             allowed.append(read)
         super().receive(stream, allowed)
 
-    def _check_supported(self, read: wire.Read) -> tuple[wire.Code, str] | None:
+    def _check_supported(self, read: wire.Read) -> tuple[wire.Code, str] | tuple[wire.Code, str, int] | None:
         if read.consistency != wire.Consistency.STALE and not self._backend.per_key.linearizable:
             return wire.Code.UNSUPPORTED, NOT_LINEARIZABLE
         try:
             operations = batches.validate_reads(read.operations, read.count)
         except batches.MalformedOperation as error:
-            return error_code(error), str(error)
+            return refusal_of(error)
         abilities = self._backend.per_key.abilities
         if read.consistency == wire.Consistency.STALE and self._backend.per_key.has_local_state:
             # The local state supports every read that needs no revisions.
@@ -185,7 +185,7 @@ class PerKeyReads(Reads):
             operations = batches.validate_reads(pending.operations, pending.count)
             parts = split_batch(operations, pending.operations, acknowledged=0, operations_max=BATCH_OPERATIONS_MAX)
         except batches.MalformedOperation as error:
-            self.refuse_pending(pending, error_code(error), str(error))
+            self.refuse_pending(pending, *refusal_of(error))
             return
         split = _SplitRead(self, pending, len(parts))
         for number, part in enumerate(parts):

@@ -18,7 +18,15 @@ from replica.kv import batches
 from replica.kv.auth.rights import stays_within
 from replica.kv.features import LEVEL_3
 from replica.kv.layout import CorruptState
-from replica.kv.operations import DescribeLease, LeaseDescribed, ListFileTokens, ListLeases, ReadOperation, WhoAmI
+from replica.kv.operations import (
+    DescribeLease,
+    LeaseDescribed,
+    ListFileTokens,
+    ListLeases,
+    ReadOperation,
+    ReasonCode,
+    WhoAmI,
+)
 from replica.kv.steps import Steps
 from replica.node.config import Limits
 from replica.node.slices import SLICE_COST, Job, JobInterrupted
@@ -29,7 +37,7 @@ from .backend import Backend
 from .descriptions import describe_operations
 from .legacy_pages import shorten_pages
 from .local_reads import LocalReads, required_revision
-from .rejections import error_code, make_rejection
+from .rejections import make_rejection, refusal_of
 from .stream import ClientStream, PendingRead
 
 __all__ = ["Reads"]
@@ -111,10 +119,12 @@ class Reads:
                 continue
             self._admit(stream, read, mode)
 
-    def _refuse_unsupported(self, stream: ClientStream, read: wire.Read, code: wire.Code, message: str) -> None:
+    def _refuse_unsupported(
+        self, stream: ClientStream, read: wire.Read, code: wire.Code, message: str, reason_code: int = ReasonCode.OTHER
+    ) -> None:
         """Reject a read that the cluster does not support, unless this replica can answer it alone."""
         if read.operations not in REPLICA_QUERIES:
-            self.refuse(stream, read.id, code, message)
+            self.refuse(stream, read.id, code, message, reason_code)
         elif not self._deny(stream, read.id, batches.decode_reads(read.operations)):
             stream.put_read_result(read.id, self._adapt(stream, read.operations, 1, b""))
             self._touched.add(stream)
@@ -189,12 +199,12 @@ class Reads:
             self._read_now(pending.stream, pending.id, pending.operations, pending.count)
             pending.stream.wake()
 
-    def _check_features(self, read: wire.Read) -> tuple[wire.Code, str] | None:
+    def _check_features(self, read: wire.Read) -> tuple[wire.Code, str] | tuple[wire.Code, str, int] | None:
         """Return why the feature level forbids a read, which may reach other replicas through the protocol."""
         try:
             return self._backend.features.check(batches.validate_reads(read.operations, read.count))
         except batches.MalformedOperation as error:
-            return error_code(error), str(error)
+            return refusal_of(error)
 
     def _preferred_mode(self) -> str:
         offered = self._backend.driver.capabilities.reads
@@ -215,7 +225,7 @@ class Reads:
         try:
             batches.validate_reads(pending.operations, pending.count)
         except batches.MalformedOperation as error:
-            self.refuse_pending(pending, error_code(error), str(error))
+            self.refuse_pending(pending, *refusal_of(error))
             return
 
         def done(outcome: bytes | Reject) -> None:
@@ -285,7 +295,7 @@ class Reads:
                 congested = stream.outgoing_bytes > UNSENT_BYTES_MAX
                 job = self._start(reads, 0 if congested else SLICE_COST)
             except batches.MalformedOperation as error:
-                self.refuse(stream, id_, error_code(error), str(error))
+                self.refuse(stream, id_, *refusal_of(error))
                 return
             except JobInterrupted as error:
                 self.refuse(stream, id_, wire.Code.UNAVAILABLE, str(error))
@@ -346,14 +356,18 @@ class Reads:
             rejection.read_id = pending.id
             pending.stream.reject(rejection)
 
-    def refuse_pending(self, pending: PendingRead, code: wire.Code, message: str) -> None:
+    def refuse_pending(
+        self, pending: PendingRead, code: wire.Code, message: str, reason_code: int = ReasonCode.OTHER
+    ) -> None:
         """Reject a waiting read for a reason of the replica, not of the protocol."""
         if self._release(pending):
-            self.refuse(pending.stream, pending.id, code, message)
+            self.refuse(pending.stream, pending.id, code, message, reason_code)
 
-    def refuse(self, stream: ClientStream, id_: int, code: wire.Code, message: str) -> None:
+    def refuse(
+        self, stream: ClientStream, id_: int, code: wire.Code, message: str, reason_code: int = ReasonCode.OTHER
+    ) -> None:
         """Reject a read that has just arrived."""
-        stream.reject(wire.Rejection(read_id=id_, code=code, definite=True, message=message))
+        stream.reject(wire.Rejection(read_id=id_, code=code, definite=True, message=message, reason_code=reason_code))
 
     def _release(self, pending: PendingRead) -> bool:
         """Stop tracking a waiting read. Return True if its client still expects a response."""

@@ -6,11 +6,12 @@ from typing import Final
 
 from replica.consensus.interface import Reason
 from replica.kv import batches
+from replica.kv.operations import ReasonCode
 from replica.wire import typed as wire
 
 from .backend import Backend
 
-__all__ = ["CODES", "MESSAGES", "error_code", "make_rejection", "frees_space"]
+__all__ = ["CODES", "MESSAGES", "refusal_of", "make_rejection", "frees_space"]
 
 CODES: Final = {
     Reason.NOT_LEADER: wire.Code.NOT_LEADER,
@@ -29,9 +30,11 @@ MESSAGES: Final = {
 }
 
 
-def error_code(error: batches.MalformedOperation) -> wire.Code:
-    """Return the error code for a malformed or oversized operation."""
-    return wire.Code.TOO_LARGE if isinstance(error, batches.OversizedOperation) else wire.Code.INVALID
+def refusal_of(error: batches.MalformedOperation) -> tuple[wire.Code, str, int]:
+    """Return the error code, the message and the reason code for a malformed or oversized operation."""
+    code = wire.Code.TOO_LARGE if isinstance(error, batches.OversizedOperation) else wire.Code.INVALID
+    unparsable = isinstance(error, batches.UnparsableOperation)
+    return code, str(error), ReasonCode.UNPARSABLE if unparsable else ReasonCode.OTHER
 
 
 def frees_space(batch: wire.Run) -> bool:

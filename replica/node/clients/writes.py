@@ -21,7 +21,7 @@ from replica.wire import typed as wire
 from .backend import Backend
 from .callers import Callers
 from .load_shedding import WINDOW_MIN, LoadShedder, WaitingBatch
-from .rejections import error_code, frees_space, make_rejection
+from .rejections import frees_space, make_rejection, refusal_of
 from .stream import ClientStream
 from .stream_access import verify_session_owner
 
@@ -136,7 +136,7 @@ class Writes:
             try:
                 parsed = batches.validate_batch(operations, count, gateway=stream.gateway)
             except batches.MalformedOperation as error:
-                self.refuse(stream, batch, error_code(error), str(error))
+                self.refuse(stream, batch, *refusal_of(error))
                 return
             if self._refuse_if_forbidden(stream, batch, parsed):
                 return
@@ -197,11 +197,22 @@ class Writes:
             if not stream.ended:
                 self.refuse(stream, wire.Run(first_sequence=first, count=count), code, message)
 
-    def refuse(self, stream: ClientStream, batch: wire.Run, code: wire.Code, message: str) -> None:
+    def refuse(
+        self,
+        stream: ClientStream,
+        batch: wire.Run,
+        code: wire.Code,
+        message: str,
+        reason_code: int = kv.ReasonCode.OTHER,
+    ) -> None:
         """Reject a batch definitely, without proposing it."""
         first, count = batch.first_sequence, batch.count
         self._metrics.operations_refused += count
-        stream.reject(wire.Rejection(first_sequence=first, count=count, code=code, definite=True, message=message))
+        stream.reject(
+            wire.Rejection(
+                first_sequence=first, count=count, code=code, definite=True, message=message, reason_code=reason_code
+            )
+        )
 
     def answer(self, outcome: Outcome) -> None:
         """Queue the result of an applied command for its session's stream."""

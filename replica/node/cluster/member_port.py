@@ -54,6 +54,12 @@ class MemberPort:
         """Raise `StreamLost`: a gateway only follows the leader, and never requests a status."""
         raise StreamLost(f"{endpoint}: a gateway cannot request a status")
 
+    async def await_successor(self, endpoint: str, silent: wire.SilentReplica) -> wire.StatusReply:
+        """Answer for this replica, which learns of a new leader as early as any. Raises `StreamLost` for the others."""
+        if endpoint != self.endpoints[0]:
+            raise StreamLost(f"{endpoint}: a gateway asks only its own replica")
+        return await self._engine.await_successor(silent)
+
     async def close(self) -> None:
         """Do nothing: the port holds no resources besides its streams."""
 

@@ -11,7 +11,7 @@ from replica.kv.objects import ObjectMachine
 from replica.kv.operations import AnyResult
 from replica.kv.outcomes import Outcome
 from replica.node.clients.per_key import PerKeyWrites
-from replica.node.clients.rejections import error_code
+from replica.node.clients.rejections import refusal_of
 from replica.node.clients.sessions import Sessions
 from replica.node.clients.stream import PendingRead
 
@@ -32,7 +32,7 @@ class PerKeyApplier(Applier):
         try:
             return Footprint(*batches.footprint(batches.validate_reads(read.operations, read.count)))
         except batches.MalformedOperation as error:
-            self._sessions.reads.refuse_pending(read, error_code(error), str(error))
+            self._sessions.reads.refuse_pending(read, *refusal_of(error))
             return None
 
     def install(self, installs: list[Install]) -> None:

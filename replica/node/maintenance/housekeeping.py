@@ -95,6 +95,7 @@ class Housekeeper:
             engine.loop.post(Yield())
         if status.leader != self._leader:
             self._leader = status.leader
+            engine.leader_changes.publish(*engine.leader())
             self._gauges_taken_at = -inf
             engine.metrics.leader_changes += 1
             engine.metrics.leaders_seen += status.leader is not None

@@ -6,10 +6,20 @@ from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Map
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class StatusRequest(_message.Message):
-    __slots__ = ("measure_space",)
+    __slots__ = ("measure_space", "await_successor")
     MEASURE_SPACE_FIELD_NUMBER: _ClassVar[int]
+    AWAIT_SUCCESSOR_FIELD_NUMBER: _ClassVar[int]
     measure_space: bool
-    def __init__(self, measure_space: bool = ...) -> None: ...
+    await_successor: SilentReplica
+    def __init__(self, measure_space: bool = ..., await_successor: _Optional[_Union[SilentReplica, _Mapping]] = ...) -> None: ...
+
+class SilentReplica(_message.Message):
+    __slots__ = ("replica", "address")
+    REPLICA_FIELD_NUMBER: _ClassVar[int]
+    ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    replica: int
+    address: str
+    def __init__(self, replica: _Optional[int] = ..., address: _Optional[str] = ...) -> None: ...
 
 class StatusReply(_message.Message):
     __slots__ = ("cluster", "replica", "epoch", "protocol", "role", "leader", "leader_address", "ballot", "ready", "accepting", "decided", "applied", "revision", "compacted", "durability", "sync_mode", "incarnation", "version", "members", "log_first", "log_bytes", "state_bytes", "snapshot_frontier", "sessions", "disk", "uptime_s", "problem", "options", "drained", "feature_level", "supported_feature_level", "read_modes", "switched", "advertised_feature_level", "held_feature_level", "keep_s", "keep_revisions", "reclaimable_bytes", "health")

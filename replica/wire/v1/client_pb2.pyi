@@ -156,7 +156,7 @@ class ServerFrame(_message.Message):
         quorum_free: bool
         def __init__(self, local_reads: bool = ..., follower_reads: bool = ..., quorum_free: bool = ...) -> None: ...
     class Welcome(_message.Message):
-        __slots__ = ("wire_version", "cluster", "replica", "session", "epoch", "protocol", "limits", "exactly_once", "leader", "leader_address", "endpoints", "routing", "read_modes", "local_reads")
+        __slots__ = ("wire_version", "cluster", "replica", "session", "epoch", "protocol", "limits", "exactly_once", "leader", "leader_address", "endpoints", "routing", "read_modes", "local_reads", "ballot")
         WIRE_VERSION_FIELD_NUMBER: _ClassVar[int]
         CLUSTER_FIELD_NUMBER: _ClassVar[int]
         REPLICA_FIELD_NUMBER: _ClassVar[int]
@@ -171,6 +171,7 @@ class ServerFrame(_message.Message):
         ROUTING_FIELD_NUMBER: _ClassVar[int]
         READ_MODES_FIELD_NUMBER: _ClassVar[int]
         LOCAL_READS_FIELD_NUMBER: _ClassVar[int]
+        BALLOT_FIELD_NUMBER: _ClassVar[int]
         wire_version: int
         cluster: str
         replica: int
@@ -185,7 +186,8 @@ class ServerFrame(_message.Message):
         routing: str
         read_modes: _containers.RepeatedScalarFieldContainer[str]
         local_reads: bool
-        def __init__(self, wire_version: _Optional[int] = ..., cluster: _Optional[str] = ..., replica: _Optional[int] = ..., session: _Optional[int] = ..., epoch: _Optional[int] = ..., protocol: _Optional[str] = ..., limits: _Optional[_Union[Limits, _Mapping]] = ..., exactly_once: bool = ..., leader: _Optional[int] = ..., leader_address: _Optional[str] = ..., endpoints: _Optional[_Iterable[_Union[Endpoint, _Mapping]]] = ..., routing: _Optional[str] = ..., read_modes: _Optional[_Iterable[str]] = ..., local_reads: bool = ...) -> None: ...
+        ballot: str
+        def __init__(self, wire_version: _Optional[int] = ..., cluster: _Optional[str] = ..., replica: _Optional[int] = ..., session: _Optional[int] = ..., epoch: _Optional[int] = ..., protocol: _Optional[str] = ..., limits: _Optional[_Union[Limits, _Mapping]] = ..., exactly_once: bool = ..., leader: _Optional[int] = ..., leader_address: _Optional[str] = ..., endpoints: _Optional[_Iterable[_Union[Endpoint, _Mapping]]] = ..., routing: _Optional[str] = ..., read_modes: _Optional[_Iterable[str]] = ..., local_reads: bool = ..., ballot: _Optional[str] = ...) -> None: ...
     WELCOME_FIELD_NUMBER: _ClassVar[int]
     RESULTS_FIELD_NUMBER: _ClassVar[int]
     READ_RESULTS_FIELD_NUMBER: _ClassVar[int]
@@ -255,7 +257,7 @@ class ReadResult(_message.Message):
     def __init__(self, id: _Optional[int] = ..., results: _Optional[bytes] = ...) -> None: ...
 
 class Rejection(_message.Message):
-    __slots__ = ("first_sequence", "count", "read_id", "code", "definite", "message", "leader", "leader_address", "cluster")
+    __slots__ = ("first_sequence", "count", "read_id", "code", "definite", "message", "leader", "leader_address", "cluster", "reason_code")
     FIRST_SEQUENCE_FIELD_NUMBER: _ClassVar[int]
     COUNT_FIELD_NUMBER: _ClassVar[int]
     READ_ID_FIELD_NUMBER: _ClassVar[int]
@@ -265,6 +267,7 @@ class Rejection(_message.Message):
     LEADER_FIELD_NUMBER: _ClassVar[int]
     LEADER_ADDRESS_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
+    REASON_CODE_FIELD_NUMBER: _ClassVar[int]
     first_sequence: int
     count: int
     read_id: int
@@ -274,7 +277,8 @@ class Rejection(_message.Message):
     leader: int
     leader_address: str
     cluster: str
-    def __init__(self, first_sequence: _Optional[int] = ..., count: _Optional[int] = ..., read_id: _Optional[int] = ..., code: _Optional[_Union[Code, str]] = ..., definite: bool = ..., message: _Optional[str] = ..., leader: _Optional[int] = ..., leader_address: _Optional[str] = ..., cluster: _Optional[str] = ...) -> None: ...
+    reason_code: int
+    def __init__(self, first_sequence: _Optional[int] = ..., count: _Optional[int] = ..., read_id: _Optional[int] = ..., code: _Optional[_Union[Code, str]] = ..., definite: bool = ..., message: _Optional[str] = ..., leader: _Optional[int] = ..., leader_address: _Optional[str] = ..., cluster: _Optional[str] = ..., reason_code: _Optional[int] = ...) -> None: ...
 
 class WatchNews(_message.Message):
     __slots__ = ("ids", "started", "batches", "progress", "ended", "partial")

@@ -15,7 +15,7 @@ from deploy import Cluster, ClusterError, admin
 from deploy.layout import save
 from replica.cli import main
 from replica.client import connect
-from tests.support.peers import BUSY_MACHINE_TIMEOUTS
+from tests.support.trainings import wait_until
 
 
 def synod(*arguments: str) -> Result:
@@ -38,9 +38,7 @@ def folder(tmp_path: Path) -> Iterator[str]:
 
 @pytest.mark.timeout(300)
 def test_a_cluster_survives_all_lifecycle_commands(folder: str) -> None:
-    # An unplanned election would fail `kill leader`, `restart leader` and `status`, which do not wait.
-    options = (f"--option={name}={value}" for name, value in BUSY_MACHINE_TIMEOUTS.items())
-    done("cluster", "up", "--folder", folder, "--base-port", "0", *options)
+    done("cluster", "up", "--folder", folder, "--base-port", "0")
     endpoints = ",".join(Cluster.open(folder).endpoints)
     done("put", "--endpoints", endpoints, "message", "hello")
 
@@ -51,7 +49,7 @@ def test_a_cluster_survives_all_lifecycle_commands(folder: str) -> None:
     assert done("get", "--endpoints", endpoints, "--timeout", "60", "message").strip() == "hello"
 
     done("cluster", "up", "--folder", folder)
-    assert all(row["ready"] for row in json.loads(done("cluster", "status", "--folder", folder, "--json")))
+    wait_until(lambda: synod("cluster", "status", "--folder", folder).exit_code == 0, "all replicas are ready")
     done("cluster", "restart", "--folder", folder, "leader")
 
     assert "replica 4 has replaced replica 2" in done("member", "replace", "--folder", folder, "2")

@@ -12,7 +12,7 @@ from bench.load.measurements import LatencyCollector, Window, merge
 from bench.report import experiments_of
 from bench.report.compare import Comparison, Side
 from bench.report.compare import compare as compare_sides
-from bench.report.formatting import gap_text, interval, ratio_text
+from bench.report.formatting import fault_lines, gap_text, interval, ratio_text
 from bench.results import FaultEvent, Manifest, ResultSet, RunResult, RunVerdict, read_results
 from bench.runs.planning import COMPETITORS_MIN, plan_suite
 from bench.runs.runner import Settings, run_suite
@@ -186,6 +186,13 @@ def test_a_fault_during_warm_up_is_flagged():
     run = run_result("x", "a", faults=[early, FaultEvent(at_s=2.0, kind="heal")])
     assert run.early_faults == [early]
     assert "excluding kill 1 at 0.5 s, in the warm-up of 1 s" in gap_text(run)
+
+
+def test_a_failover_without_a_fault_is_reported():
+    run = run_result("x", "a")
+    assert fault_lines(run) == []
+    run.summary.failovers, run.summary.leader_probes = 2, 3
+    assert fault_lines(run) == ["a: client failovers without a fault: 2; probes for a new leader: 3"]
 
 
 def test_late_faults_and_unfinished_stalls_are_flagged(tmp_path):
