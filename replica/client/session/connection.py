@@ -289,7 +289,8 @@ class Connection:
             self.engine.expire(self._loop.time(), self._connector.discovery.diagnosis())
             self._leader_probe.poll()
         self._after_engine()
-        if not self.engine.idle:
+        # While a send is scheduled, new operations do not call `_wake`, so nothing else would restart the sweeps.
+        if not self.engine.idle or (self._awake and self._stream is not None):
             self._schedule_sweep()
         elif self._stream is None:
             self._awake = False  # the supervisor may be connecting for long; the next operation must restart the sweeps

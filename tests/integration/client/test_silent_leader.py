@@ -30,6 +30,7 @@ def silence(node):
     node.engine.watches.end_all = lambda _code, _message: None
 
 
+@pytest.mark.heavy
 async def test_writes_leases_and_watches_follow_the_election_with_tls_and_a_token(tmp_path):
     authority = CertificateAuthority(tmp_path / "certs")
     async with nodes(tmp_path, protocol__options=SHORT_ELECTIONS) as cluster:
@@ -76,7 +77,7 @@ async def test_a_forwarded_stream_follows_the_election(tmp_path):
 async def test_the_etcd_gateway_of_a_follower_follows_the_election(tmp_path, monkeypatch):
     monkeypatch.setattr("replica.gateways.store.Connection", functools.partial(Connection, stall_s=3600.0))
     monkeypatch.setattr("replica.gateways.store.REQUEST_TIMEOUT_S", 60.0)
-    async with nodes(tmp_path, protocol__options=SHORT_ELECTIONS) as cluster:
+    async with nodes(tmp_path, etcd__enabled=True, protocol__options=SHORT_ELECTIONS) as cluster:
         await cluster.start()
         async with Channel(await follower_address(cluster), None) as channel:
             put = functools.partial(

@@ -188,6 +188,19 @@ async def test_operations_with_short_timeouts_follow_the_election_as_keepalives_
         assert now() - began < ELECTION_S + 0.2
 
 
+@in_virtual_time
+async def test_silence_is_noticed_after_a_sweep_between_a_response_and_the_next_operation():
+    cluster = Cluster()
+    async with cluster.connect() as store:
+        await store.put("key", "value")
+        store._main._sweeper.cancel()
+        store._main._sweep()
+        store._main._stream.put = lambda _frame: True  # as over gRPC, which reports no `writable` either
+        cluster.pause_leader()
+        await store.put("key", "value")
+        assert now() < 2 * ELECTION_S
+
+
 @both_releases
 @pytest.mark.parametrize(("latency_s", "probes"), [(0.2, 0), (0.4, 1), (0.9, 2)])
 @in_virtual_time
