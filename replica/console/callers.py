@@ -149,7 +149,8 @@ class CallerPool:
         )
         metadata = AsyncMetadata(store, prefix=prefix)
         metadata.columns = self._index_cache
-        metadata.backend.index = self.indexes.of(prefix)
+        index = metadata.backend.index = self.indexes.of(prefix)
+        metadata.backend.db.caches = index.caches
         metadata.backend.db.user = ""  # `Caller` sets it from the read that confirms the rights
         return metadata
 

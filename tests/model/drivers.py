@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import json
 import re
+from unittest import mock
 
 import httpx
 from click.testing import CliRunner
@@ -11,6 +12,9 @@ from click.testing import CliRunner
 import synod
 from replica.cli.md import group
 from replica.console import create_app
+from replica.metadata.index import engine
+from replica.platforms import home
+from tests.support.index_faults import IndexFiles
 
 MLFLOW = "/api/2.0/mlflow/"
 ARTIFACTS = "/api/2.0/mlflow-artifacts/artifacts/"
@@ -58,8 +62,21 @@ class Console:
     def __init__(self, cluster, settings, calls):
         self._calls, self._stack = calls, contextlib.AsyncExitStack()
         self._run = lambda work: cluster.store.call(lambda _: work)
+        self._create_app = lambda: create_app(settings, connect=cluster.connect)
+        self._index_files = IndexFiles(home())
+        self._behind_revisions = engine.BEHIND_REVISIONS
+        self._start()
+
+    def _start(self):
         self._form_key = None
-        self._http = self._run(self._open(create_app(settings, connect=cluster.connect)))
+        self._http = self._run(self._open(self._create_app()))
+
+    def restart(self, fault):
+        """Restart after a fault of the index. One that lags then counts as far behind after a few revisions."""
+        with self._index_files.fault(fault):
+            self.close()
+        self._behind_revisions = 2 if fault == "lagging" else engine.BEHIND_REVISIONS
+        self._start()
 
     async def _open(self, app):
         await self._stack.enter_async_context(app.router.lifespan_context(app))
@@ -70,7 +87,8 @@ class Console:
         self._run(self._stack.aclose())
 
     def request(self, method, path, **arguments):
-        return _raise_for_status(self._run(self._http.request(method, path, **arguments)))
+        with mock.patch.object(engine, "BEHIND_REVISIONS", self._behind_revisions):
+            return _raise_for_status(self._run(self._http.request(method, path, **arguments)))
 
     def page(self, path, /, **query):
         return self.request("GET", path, params=query)

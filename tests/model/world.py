@@ -42,7 +42,8 @@ class World:
         self.md = Recording(synod.Metadata(cluster.store, prefix=self.prefix), "Metadata", self.calls)
         self.cli = CommandLine(cluster.endpoints, self.prefix, TIMEOUT_S, self.calls)
         settings = Settings(**self.address, artifacts=str(self.artifacts), shared_artifacts=shared, timeout_s=TIMEOUT_S)
-        self.console = Console(cluster, settings, self.calls)
+        with self.active():
+            self.console = Console(cluster, settings, self.calls)
         self.mlflow, self.form = self.console.mlflow, self.console.form
 
     def active(self):

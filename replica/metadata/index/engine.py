@@ -21,6 +21,7 @@ from replica.metadata.index.feed import Feed, Statistics
 from replica.metadata.index.partitions import SCRATCH, drop, drop_scratch, sizes_of, update_members
 from replica.metadata.index.sql import CACHE_BYTES, IndexLost, SqlFile, scalar, used_bytes
 from replica.metadata.index.view import View
+from replica.metadata.storage.caches import StoreCaches
 from replica.metadata.storage.database import Database
 
 T = TypeVar("T")
@@ -82,6 +83,8 @@ class DerivedIndex:
         cache_bytes: Callable[[], int] = lambda: CACHE_BYTES,
     ) -> None:
         self.statistics = statistics or Statistics()
+        self.caches = StoreCaches()
+        """The other caches of the connections that share the index. They are discarded with it."""
         self.searches = 0
         """The number in progress."""
         self.size_bytes = 0
@@ -178,6 +181,7 @@ class DerivedIndex:
             if generation is not None and generation is self._generation:
                 _LOG.log(logging.WARNING if self._follow else logging.DEBUG, "rebuilding the search index: %s", error)
                 self.statistics.rebuilds += 1
+                self.caches.clear()
                 self._generation = None
                 self._recent.clear()
                 generation.feed.close()

@@ -143,9 +143,7 @@ class SqlFile:
             try:
                 connection = self._open_file(self._stem)
             except (OSError, sqlite3.Error) as error:
-                _LOG.warning(
-                    "the search index will be temporary: cannot use %s (%s)", self._stem.parent, error
-                )
+                _LOG.warning("the search index will be temporary: cannot use %s (%s)", self._stem.parent, error)
         self._connection = connection = connection or _connect("")
         weakref.finalize(self, connection.close)
         return connection

@@ -31,7 +31,6 @@ class IndexSelector:
     def __init__(self, db: Database) -> None:
         self._db, self._keys = db, db.keys
         self.cache = IndexCache()
-        self._cache_owner = object()
 
     def index_of(self, typedef: TypeDef, field: Field) -> Index | None:
         """Return the index of a field, or None."""
@@ -110,4 +109,4 @@ class IndexSelector:
                 found += zip(*parse_numbers(first, page), strict=True)
             return found
 
-        return await self.cache.get(self._cache_owner, first, revision, changes, pages)
+        return await self.cache.get(self._db.cache("owner of indexes", object), first, revision, changes, pages)

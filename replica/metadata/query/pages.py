@@ -76,7 +76,6 @@ class PageScanner:
         self._db, self._keys = db, db.keys
         self._indexes = indexes
         self._candidates = candidates
-        self._creation_orders: dict[int, CreationOrder] = {}
 
     async def first_objects(self, plan: QueryPlan, limit: int, after: Cursor) -> list[AnyObject]:
         """Choose a strategy, and return the first ``limit + 1`` matches after a sort key."""
@@ -215,7 +214,7 @@ class PageScanner:
             pages = self._db.scan(*interval, until, keys_only=True, page=PAGE_KEYS_MAX, changed_since=since)
             return [(item.create_revision, trailing_id(item.key)) async for page in pages for item in page]
 
-        known = self._creation_orders.setdefault(number, CreationOrder())
+        known = self._db.cache(f"creation order {number}", CreationOrder)
         return known if await known.advance(revision, read) else None
 
     async def _without_large_context(self, plan: QueryPlan) -> QueryPlan:

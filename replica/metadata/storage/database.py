@@ -35,6 +35,7 @@ from replica.metadata.batching import map_concurrently
 from replica.metadata.errors import InvalidValue, NeedsTotalOrder, UnknownProperty, WrongLayout, logger
 from replica.metadata.model import Artifact, AuditRecord, Context, Execution, now_ms
 from replica.metadata.storage.artifact_root import RootLocator
+from replica.metadata.storage.caches import StoreCaches
 from replica.metadata.storage.codec import encode
 from replica.metadata.storage.keys import FIRST_LAYOUT, LAYOUT, LAYOUT_2, LAYOUT_3, NONCE_BIT, Keys, trailing_id
 from replica.metadata.storage.past_states import record_past_states
@@ -112,10 +113,16 @@ class Database:
         """The newest revision seen in a response, so at least that of the last `transact`."""
         self.unanswered = 0
         """Requests that got no result, and so may have committed."""
+        self.caches = StoreCaches()
+        """A console replaces it with one that its connections share."""
         self._was_full = False
         self._open_lock = asyncio.Lock()
         self._serials = SerialAllocator(lambda count: self.store.add(self.keys.serials, count))
         self._random = random.Random()
+
+    def cache(self, name: str, create: Callable[[], R]) -> R:
+        """Return one of `caches`. Do not keep it."""
+        return self.caches.get(self.store.cluster, name, create)
 
     async def open(self) -> None:
         """Initialize the store if the prefix is empty, and check its layout. Raises `NeedsTotalOrder`,

@@ -247,3 +247,30 @@ async def test_presigned_transfers_obey_roles_and_prefixes(site, tmp_path_factor
                 for call in ("create",) if write == 200 else ("create", "complete", "abort"):
                     response = await client.post(f"{routes}/mpu/{call}/{path.removesuffix('/weights')}", json=upload)
                     assert response.status_code == write
+
+
+async def test_the_shared_index_shows_nothing_to_a_credential_that_cannot_read_the_store(site):
+    auth, keys = site.admin.auth, AsyncMetadata(site.admin, prefix="a/").keys
+    await add_user(auth, "carl", "read", "a/")
+    carl = password_token("carl", "secret")
+
+    async def search(token):
+        headers = authorization(token)
+        found = await site.ann.post(API + "runs/search", json={"experiment_ids": ["0"]}, headers=headers)
+        return found.status_code, found.text.count("secret-run")
+
+    async def create():
+        await site.ann.post(API + "runs/create", json={"experiment_id": "0", "run_name": "secret-run"})
+
+    await create()
+    assert await search(carl) == (200, 2)  # the index now follows the store with carl's connection
+    assert await search(BOB) == (403, 0)
+    await auth.revoke_permission("carl", prefix="a/")
+    for readable in (keys.layout, keys.externals, keys.objects, keys.audit):  # all that a repeated search reads
+        await auth.grant_permission("carl", "read", prefix=readable)
+    assert await search(carl) == (403, 0)
+    await create()
+    assert await search(ANN) == (200, 4)
+    await auth.delete_user("carl")
+    assert await search(carl) == (401, 0)
+    assert site.ann.app.state.indexes.statistics.bypasses == 0

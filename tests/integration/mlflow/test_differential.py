@@ -10,6 +10,9 @@ import os
 import re
 import sys
 from collections import Counter
+from contextlib import ExitStack, closing, contextmanager
+from itertools import cycle
+from unittest import mock
 
 import httpx
 import pytest
@@ -17,9 +20,12 @@ import pytest
 from bench.micro.micro_metadata.mlflow_server import mlflow_server
 from deploy import Cluster
 from replica.client import connect
+from replica.metadata.batching import map_concurrently
 from replica.metadata.check import check
+from replica.metadata.index.engine import BEHIND_REVISIONS
 from tests.integration.mlflow.random_calls import Call, RandomCalls
 from tests.integration.mlflow.random_trace_calls import trace_calls
+from tests.support.index_faults import FAULTS, IndexFiles
 from tests.support.mlflow import console_process, mlflow_python
 
 pytestmark = [pytest.mark.peers, pytest.mark.timeout(3600)]
@@ -110,29 +116,75 @@ def first_difference(theirs, ours, path=""):
     return next(filter(None, (first_difference(left, right, inner) for inner, left, right in parts)), "")
 
 
-@pytest.fixture(scope="module")
-def servers(tmp_path_factory):
-    python, directory = mlflow_python(), tmp_path_factory.mktemp("differential")
+class Console:
+    """A console process, which can be killed and started again."""
+
+    def __init__(self, endpoint, directory):
+        self._endpoint, self._directory = endpoint, directory
+        self._files, self._stack = IndexFiles(directory / "home"), ExitStack()
+        self.client = httpx.Client(timeout=120, trust_env=False)
+        self._start()
+
+    def _start(self):
+        with mock.patch.dict(os.environ, SYNOD_HOME=str(self._directory / "home")):
+            self._process = self._stack.enter_context(console_process(self._endpoint, self._directory / "artifacts"))
+        self.client.base_url = self._process.url
+
+    def restart(self, fault):
+        self._process.kill()
+        with self._files.fault(fault):
+            self._stack.close()
+        if fault == "lagging":
+            with connect(self._endpoint, timeout_s=120) as store:
+                store.call(lambda inner: map_concurrently(lambda key: inner.put(key, b""), ["far"] * BEHIND_REVISIONS))
+        self._start()
+
+    def close(self):
+        self.client.close()
+        self._stack.close()
+
+
+@contextmanager
+def both_servers(directory):
+    """Yield MLflow's server and Synod's, and the console behind the latter."""
+    python = mlflow_python()
     cluster = Cluster.create(directory / "cluster", replicas=1, base_port=0)
     try:
         cluster.up()
         with (
-            console_process(cluster.endpoints[0], directory / "artifacts") as console,
+            closing(Console(cluster.endpoints[0], directory)) as console,
             mlflow_server(python, f"sqlite:///{directory}/mlflow.db", directory) as reference,
             httpx.Client(base_url=reference.url, timeout=120, trust_env=False) as theirs,
-            httpx.Client(base_url=console.url, timeout=120, trust_env=False) as ours,
         ):
-            yield Server(theirs), Server(ours)
+            yield (Server(theirs), Server(console.client)), console
         with connect(cluster.endpoints[0]) as store:
             assert not store.call(check).faults
     finally:
         cluster.down(timeout_s=5.0)
 
 
+@pytest.fixture(scope="module")
+def servers(tmp_path_factory):
+    with both_servers(tmp_path_factory.mktemp("differential")) as (servers, _):
+        yield servers
+
+
 def test_both_servers_give_the_same_responses(servers):
+    compare_random_calls(servers)
+
+
+def test_they_do_so_with_the_index_killed_deleted_and_lagging(tmp_path):
+    faults = cycle(FAULTS)
+    with both_servers(tmp_path) as (servers, console):
+        compare_random_calls(servers, lambda: console.restart(next(faults)))
+
+
+def compare_random_calls(servers, disturb=lambda: None):
     calls = RandomCalls(SEED)
     differences, outcomes = [], Counter()
     for number in range(CALLS):
+        if number and not number % (CALLS // 9):
+            disturb()
         call = calls.next()
         theirs, ours = (each.call(call) for each in servers)
         if call.creates and all(call.creates in each.ids for each in servers):

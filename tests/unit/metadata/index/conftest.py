@@ -1,0 +1,36 @@
+"""A store in this process, and connections to it that share an index as a console's do."""
+
+from contextlib import AsyncExitStack
+from types import SimpleNamespace
+
+import pytest
+
+from replica.client import connect_async
+from replica.metadata import AsyncMetadata
+from replica.metadata.index import DerivedIndex, engine
+from replica.metadata.mlflow import MlflowStore
+from replica.metadata.mlflow.entities import Metric, Pair
+
+
+@pytest.fixture
+async def site(tmp_path, monkeypatch):
+    """``writer`` has no index. ``console()`` returns an `MlflowStore` with a new one, in ``directory``."""
+    monkeypatch.setattr(engine, "UPKEEP_INTERVAL_S", 3600)
+    async with connect_async("memory:") as store, AsyncExitStack() as stack:
+        writer = MlflowStore(AsyncMetadata(store), "")
+
+        def console(connection=store, index=None):
+            metadata = AsyncMetadata(connection)
+            metadata.backend.index = index or DerivedIndex(tmp_path / "index" / "store", follow=True)
+            stack.push_async_callback(metadata.backend.index.close)
+            return MlflowStore(metadata, "")
+
+        async def add_run(experiment, name, loss=1.0):
+            run_id = (await writer.runs.create(experiment, name=name, start_time=1)).info.run_id
+            await writer.logger.log_batch(run_id, [Metric("loss", loss, 1, 0)], [Pair("name", name)])
+            return await writer.runs.identify(run_id)
+
+        ours = await writer.experiments.create("ours")
+        yield SimpleNamespace(
+            store=store, writer=writer, console=console, add_run=add_run, ours=ours, directory=tmp_path / "index"
+        )

@@ -1,0 +1,86 @@
+"""`find` gives the same pages with the index as without it, also while runs change between the pages."""
+
+import math
+import random
+
+import pytest
+
+from replica.metadata import FilterError
+from replica.metadata.index import scans
+from replica.metadata.query.pages import PageScanner
+
+VALUES = [0, 1, 1.5, 2**60, 2**60 + 1, True, "", "a", "a" * 70, "a" * 70 + "b", "é", None, [1, "a"], {"x": 1}]
+FILTERS = [
+    *("", "params.p = 1", "params.p > 0", "params.p < 'b'", "params.p IN ('a', 1.5)", "params.p LIKE 'aa%'"),
+    *("params.p IS NULL OR metrics.m.max > 1", "NOT tags.t = 'x'", "metrics.m <= 2 AND tags.t = 'x'", "params.p = '1'"),
+    *("context = 'ours'", "context IN ('ours', 'theirs')", "context != 'ours'", "state = 'FAILED'", "name LIKE 'r1%'"),
+]
+ORDERS = [
+    "id",
+    "-id",
+    "-created",
+    "revision",
+    "params.p",
+    "-params.p",
+    "-metrics.m",
+    "metrics.m.min",
+    "tags.t",
+    "state",
+]
+
+
+async def change(site, rng, runs, experiments, step):
+    writer, run = site.writer, rng.choice(runs)
+    md = writer.metadata
+
+    async def add():
+        runs.append(await site.add_run(rng.choice(experiments), f"r{step}"))
+
+    await rng.choice(
+        [
+            add,
+            lambda: md.log_params(run, {"p": rng.choice(VALUES)}),
+            lambda: md.log_params(run, {"p": rng.choice(VALUES)}),
+            lambda: md.log_metrics(run, {"m": [(step, rng.choice([1.0, 2.0, 3.0, math.nan]))]}),
+            lambda: md.tag(run, {"t": rng.choice(["x", "y", None])}),
+            lambda: writer.runs.move(run, int(rng.choice(experiments))),
+            lambda: site.store.delete(md.keys.run_markers(run)[1]),
+        ]
+    )()
+
+
+async def page_of(md, source, order, token):
+    try:
+        page, related = await md.find_beside(None, source, kind="execution", order_by=order, limit=2, page=token)
+    except FilterError as error:
+        return str(error), None
+    return repr((page.items, related)), page.next
+
+
+@pytest.mark.parametrize(("seed", "steps"), [(1, 15), pytest.param(2, 300, marks=pytest.mark.heavy)])
+async def test_pages_equal_those_of_a_scan_of_the_store(site, monkeypatch, seed, steps):
+    monkeypatch.setattr(scans, "FEW_ENTRIES", 3)
+    rng, console = random.Random(seed), site.console()
+    experiments = [site.ours, await site.writer.experiments.create("theirs")]
+    runs = [await site.add_run(experiments[number % 2], f"r{number}") for number in range(6)]
+    for step in range(20):
+        await change(site, rng, runs, experiments, step)
+    for step in range(20, 20 + steps):
+        source, order, token = rng.choice(FILTERS), rng.sample(ORDERS, rng.randint(1, 2)), None
+        for _ in range(3):
+            expected = await page_of(site.writer.metadata, source, order, token)
+            assert await page_of(console.metadata, source, order, token) == expected, (step, source, order)
+            await change(site, rng, runs, experiments, step)
+            if (token := expected[1]) is None:
+                break
+
+
+async def test_a_second_page_needs_no_scan_although_runs_have_changed(site, monkeypatch):
+    md = site.console().metadata
+    runs = [await site.add_run(site.ours, "run", loss) for loss in (1.0, 2.0, 3.0)]
+    monkeypatch.delattr(PageScanner, "first_objects")
+    first = await md.find(kind="execution", order_by="metrics.loss", limit=1)
+    await md.log_metrics(runs[1], {"loss": [(1, 0.0)]})
+    await site.add_run(site.ours, "later", 1.5)
+    (second,) = await md.find(kind="execution", order_by="metrics.loss", limit=1, page=first.next)
+    assert second.id == runs[1]
