@@ -83,7 +83,6 @@ class ModelStore:
         self._db, self._keys = db, db.keys
         self._types, self._reader, self._writer, self._tags = types, reader, writer, tags
         self._assets, self._aliases, self._renamer, self._log = assets, aliases, renamer, log
-        self._stages = ListingCache[VersionStage]()
 
     async def find(self, name: str, revision: int) -> Asset | None:
         """Return the model with a name, unless it is deleted."""
@@ -116,7 +115,8 @@ class ModelStore:
 
     async def stages(self, asset: Asset, revision: int) -> Mapping[int, VersionStage]:
         """Return the number and the stage of a model's versions, by id."""
-        return await self._stages.read(StageListing(self._db, self._reader, asset), revision) if asset.last_id else {}
+        cache = self._db.cache("stages", ListingCache[VersionStage])
+        return await cache.read(StageListing(self._db, self._reader, asset), revision) if asset.last_id else {}
 
     async def set_stage(self, ref: Ref, stage: str, *, archive_others: bool = False) -> Artifact:
         """Move a version of a model to the stage ``"None"``, ``"Staging"``, ``"Production"`` or ``"Archived"``.

@@ -3,12 +3,13 @@
 import asyncio
 import stat
 import threading
+from functools import partial
 
 import pytest
 
 from replica.client import connect_async
 from replica.metadata import AsyncMetadata
-from replica.metadata.index import engine
+from replica.metadata.index import Partition, engine
 from replica.metadata.index.feed import Feed
 from replica.metadata.mlflow import MlflowStore
 from replica.metadata.query.indexed_runs import RunPartitions
@@ -216,3 +217,34 @@ async def test_a_full_file_drops_the_least_recently_used_partitions(site, monkey
     while await console.index.holds(backend.db, partitions):  # noqa: ASYNC110 - the background work has no event
         await asyncio.sleep(0.005)
     assert await names(console, site.ours) == ["a"]
+
+
+async def test_sqlite_does_no_more_work_for_ten_times_the_other_entries(site):
+    console, work = site.console(), []
+    db = console.metadata.backend.db
+    run = await site.add_run(site.ours, "a")
+
+    async def everything(keys, _revision):
+        return keys
+
+    async def search(step):
+        await site.writer.metadata.log_metrics(run, {"loss": [(step, 2.0)]})
+        await site.add_run(site.ours, "b")
+        await names(console, site.ours, "params.name = 'a'")
+        await names(console, site.ours)
+
+    await search(1)
+    for step, count in enumerate((100, 1000), 2):
+        theirs = Partition(str(count), ["topic"], partial(everything, range(count)), everything)
+
+        async def fill(view):
+            for field in (Field("metric", "loss"), Field("param", "name")):
+                await view.load(console.search._projections.of(field)._replace(load=everything))
+            steps = []
+            await view.run(lambda connection: connection.set_progress_handler(lambda: steps.append(1), 10))
+            return steps
+
+        steps = await console.index.read(db, [theirs], await db.revision(), fill)
+        await search(step)
+        work.append(len(steps))
+    assert 0 < work[1] < 1.3 * work[0]
