@@ -76,6 +76,7 @@ nav:
           - how-to/kubernetes.md
       - Machine learning:
           - how-to/tracking.md
+          - how-to/frameworks.md
           - how-to/promotions.md
           - how-to/compute-cluster.md
           - how-to/mlflow.md

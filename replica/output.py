@@ -1,4 +1,4 @@
-"""Escaping of untrusted text for terminals, HTML and JSON output.
+"""Escaping of untrusted text for terminals, HTML and JSON output, and the order in which names are listed.
 
 Names, labels and messages come from users. A control character can move the cursor or recolour the screen, a line break
 makes one item look like two, and a bidirectional mark disguises a name.
@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import json
 import math
+import re
 import unicodedata
 from html import escape
 from typing import Any, Final
 
-__all__ = ["html_text", "json_text", "printable", "printable_lines", "printable_message"]
+__all__ = ["html_text", "json_text", "natural_key", "printable", "printable_lines", "printable_message"]
 
 _SHORT: Final = {"\n": "\\n", "\r": "\\r", "\t": "\\t"}
 
@@ -50,6 +51,11 @@ def printable_message(text: str) -> str:
 def html_text(text: str) -> str:
     """Escape one line for HTML or SVG."""
     return escape(printable(text))
+
+
+def natural_key(name: str) -> tuple[str, str]:
+    """Return a sort key that ignores case and compares digits as numbers: ``step-2`` precedes ``step-10``."""
+    return re.sub(r"[0-9]+", lambda digits: digits[0].zfill(20), name.casefold()), name
 
 
 def _escape(character: str) -> str:

@@ -41,6 +41,12 @@ def team_prefix(name: str) -> str:
     return f"{team_keys(name)}md/"
 
 
+def team_of_prefix(prefix: str) -> str:
+    """Return the team whose metadata store has a prefix, or an empty string."""
+    name = prefix.removeprefix(ROOT_PREFIX).partition("/")[0]
+    return name if is_team_name(name) and team_prefix(name) == prefix else ""
+
+
 def environment_prefix(default: str = "md/") -> str:
     """Return the prefix that `PREFIX_VARIABLE` selects."""
     selected = os.environ.get(PREFIX_VARIABLE, "")

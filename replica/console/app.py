@@ -70,6 +70,7 @@ ROUTES: Final[tuple[tuple[str, Handler], ...]] = (
     ("/runs", tables.runs),
     ("/runs/{id:int}", objects.show),
     ("/runs/{id:int}/files", files.browse),
+    ("/runs/{id:int}/logs", files.show_logs),
     ("/compare", compare.compare),
     ("/curves.json", curve_data.curves),
     ("/means.json", curve_data.mean_curves),

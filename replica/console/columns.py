@@ -18,6 +18,7 @@ from replica.metadata.model import (
     RUN_TYPE,
     RUNNING,
     SPELLING_TAG_PREFIX,
+    TRACEBACK_TAGS,
     AnyObject,
     Execution,
     TypeDef,
@@ -58,6 +59,7 @@ INTERNAL_FIELDS: Final = (
     f"properties.{MANIFEST}",
     "custom.mlflow.",
     f"tags.{SPELLING_TAG_PREFIX}",
+    f"tags.{TRACEBACK_TAGS[0]}",
 )
 
 UNLISTED_FIELDS: Final = (f"metrics.{SYSTEM_METRICS}", f"tags.{SYSTEM_TAGS}")

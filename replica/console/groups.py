@@ -13,6 +13,7 @@ import msgspec
 from replica.console.curves import moving_average
 from replica.console.rendering import format_value
 from replica.metadata.model import AnyObject
+from replica.output import natural_key
 
 MEAN_POINTS_MAX: Final = 1000
 """Longer curves are averaged over buckets of steps."""
@@ -30,7 +31,7 @@ def group_runs(runs: Sequence[AnyObject], values: Sequence[Any]) -> list[RunGrou
     groups: dict[tuple[int, Any], RunGroup] = {}
     for run, value in zip(runs, values, strict=True):
         label = "(none)" if value is None else format_value(value)
-        key = (0, value) if is_finite_number(value) else (2 if value is None else 1, label)
+        key = (0, value) if is_finite_number(value) else (2 if value is None else 1, natural_key(label))
         groups.setdefault(key, RunGroup(label, [])).runs.append(run)
     return [groups[key] for key in sorted(groups)]
 

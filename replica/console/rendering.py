@@ -22,7 +22,7 @@ from replica.console.settings import Settings
 from replica.console.teams import base_of, team_of
 from replica.console.visitors import Visitor, Visitors
 from replica.metadata.model import SERIAL_BITS, AnyObject, Kind, author_of, is_deleted
-from replica.output import json_text, printable, printable_lines
+from replica.output import json_text, natural_key, printable, printable_lines
 
 HERE: Final = Path(__file__).parent
 
@@ -154,6 +154,7 @@ def _environment() -> Environment:
         "breakable": breakable,
         "format_time": format_time,
         "name_of": name_of,
+        "natural_order": lambda names: sorted(set(names), key=natural_key),
         "object_url": lambda of: base() + object_url(of),
         "versions_url": lambda name: base() + versions_url(name),
         "model_url": lambda name: base() + versions_url(name, "/models"),

@@ -10,7 +10,7 @@ from starlette.requests import Request
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from replica.console.middleware import without_prefix
-from replica.teams import ROOT_PREFIX, is_team_name, team_prefix
+from replica.teams import is_team_name, team_of_prefix
 
 TEAMS_PATH: Final = "/t"
 NATIVE_API: Final = "/api/synod/"
@@ -32,7 +32,7 @@ class TeamMiddleware:
                 scope = {**without_prefix(scope, match[0]), "team": match[1]}
             elif scope["path"].startswith(NATIVE_API):
                 # Synod's own clients know only the console's address, and name their key prefix.
-                scope = {**scope, "team": _team_of_prefix(QueryParams(scope["query_string"]).get("prefix", ""))}
+                scope = {**scope, "team": team_of_prefix(QueryParams(scope["query_string"]).get("prefix", ""))}
         await self._app(scope, receive, send)
 
 
@@ -51,8 +51,3 @@ def base_of(request: Request) -> str:
     """Return what a browser's URLs have before the route: the base path, and the team's."""
     base: str = request.app.state.settings.base
     return f"{base}{TEAMS_PATH}/{team}" if (team := team_of(request)) else base
-
-
-def _team_of_prefix(prefix: str) -> str:
-    name = prefix.removeprefix(ROOT_PREFIX).partition("/")[0]
-    return name if is_team_name(name) and team_prefix(name) == prefix else ""

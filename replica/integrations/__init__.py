@@ -1,1 +1,1 @@
-"""Storage backends that let other programs use Synod. Each is a package with an extra of the same name."""
+"""Adapters for other programs: a storage backend for Optuna, and loggers for Lightning and Transformers."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import inspect
+import re
 from collections.abc import Callable, Iterable
 from contextlib import aclosing
 from operator import attrgetter
@@ -14,6 +15,8 @@ from replica.metadata.arguments import as_tuple, needs_lookup
 P = ParamSpec("P")
 R = TypeVar("R")
 C = TypeVar("C", bound=type)
+
+_REFERENCE = re.compile(r"See `(\w+)\.(\w+)`(?:\.|: (.+))")
 
 
 def delegate(path: str, method: Callable[Concatenate[Any, P], R]) -> Callable[Concatenate[Any, P], R]:
@@ -67,8 +70,14 @@ def forward(path: str, member: Callable[[Any], R]) -> R:
 
 
 def facade(cls: C) -> C:
-    """Give a class's wrapped methods its own names, which `help` shows and pickles of bound methods use."""
+    """Give a class's wrapped methods its own names, which `help` shows and pickles of bound methods use.
+
+    A docstring that only says "See `Class.member`" is replaced by the text that it refers to.
+    """
     for name, method in vars(cls).items():
         if hasattr(method, "__wrapped__"):
             method.__name__, method.__qualname__, method.__module__ = name, f"{cls.__name__}.{name}", cls.__module__
+        if inspect.isfunction(method) and (reference := _REFERENCE.fullmatch(method.__doc__ or "")):
+            text = inspect.getdoc(getattr(method.__globals__[reference[1]], reference[2]))
+            method.__doc__ = f"{text}\n\nWithout asyncio: {reference[3]}" if reference[3] else text
     return cls

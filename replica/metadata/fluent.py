@@ -20,7 +20,7 @@ from replica.metadata.lifecycle.attempts import KEY_TAG, external_id_for
 from replica.metadata.lifecycle.records import Attempt, Begin
 from replica.metadata.metrics.points import validate_step
 from replica.metadata.model import RUN_TYPE, Artifact, Promotion, Ref, now_ms
-from replica.metadata.objects.tags import validate_tags
+from replica.metadata.objects.tags import convert_tags
 from replica.metadata.properties import validate_name
 from replica.metadata.storage.database import PREFIX
 from replica.metadata.sync import Metadata
@@ -28,6 +28,8 @@ from replica.metadata.sync_run import SyncRun
 from replica.metadata.tracking.connections import CONNECTIONS
 from replica.metadata.tracking.files import fetch_files
 from replica.metadata.tracking.launch import detect_launch, validate_label
+from replica.metadata.tracking.links import announce
+from replica.metadata.tracking.logs import LogReader
 from replica.metadata.tracking.manager import TTL_S
 from replica.metadata.tracking.provenance import provenance
 from replica.metadata.tracking.ranks import RANK_TAG
@@ -98,7 +100,7 @@ def start_run(
     *,
     params: object = None,
     experiment: str | None = None,
-    tags: Mapping[str, str | None] | None = None,
+    tags: Mapping[str, Any] | None = None,
     parent: SyncRun | Ref | str | None = None,
     resume: Ref | str | None = None,
     step: int | None = None,
@@ -107,6 +109,7 @@ def start_run(
     rank: int | None = None,
     attempt: str | int | None = None,
     mask_secrets: bool = True,
+    capture_output: bool = False,
     endpoints: str | None = None,
     artifacts: str | os.PathLike[str] | None = None,
     storage_options: Mapping[str, Any] | None = None,
@@ -119,7 +122,8 @@ def start_run(
 ) -> SyncRun:
     """Start a run of the type ``synod.run``. It ends with its ``with`` block, with `SyncRun.finish`, or at exit.
 
-    If the store is unreachable, the run still starts, and is uploaded when the store is back.
+    If the store is unreachable, the run still starts, and is uploaded when the store is back. On a terminal and in a
+    notebook, one line shows `SyncRun.url`.
 
     Args:
         name: need not be unique.
@@ -137,7 +141,13 @@ def start_run(
         artifacts: a directory or fsspec URL for files and models; by default ``SYNOD_ARTIFACTS``, or the store's root.
         storage_options: passed to fsspec.
         offline: contact nothing, and leave the run for ``synod md sync``; by default ``SYNOD_OFFLINE``.
-        mask_secrets, reclaim, machine, ttl_s, exit_timeout_s: see `AsyncMetadata.execution`.
+        tags: labels, as for `SyncRun.set_tags`.
+        mask_secrets: store secrets in parameters, output and tracebacks as ``REDACTED``.
+        capture_output: keep what the process prints during the run, for `logs`, ``synod md logs`` and the console.
+        reclaim: take the run back after the process was paused for longer than ``ttl_s``.
+        machine: log CPU, memory and GPU usage; needs the extra ``machine``.
+        ttl_s: the run counts as failed after this long without a heartbeat.
+        exit_timeout_s: how long the end waits for an unreachable store (30 s) before it leaves the rest in the spool.
     """
     if offline is None:
         offline = os.environ.get("SYNOD_OFFLINE", "").lower() not in {"", "0", "false", "no", "off"}
@@ -150,7 +160,7 @@ def start_run(
     location = "" if artifacts is None else as_text("the location of artifacts", path_to_text(artifacts))
     if location and "://" not in location:
         location = os.path.abspath(os.path.expanduser(location))
-    step, run_tags = None if step is None else validate_step(step), validate_tags(tags)
+    step, run_tags = None if step is None else validate_step(step), convert_tags(tags, logger.warning)
     launch = detect_launch(os.environ, rank, attempt)
     context = "default" if experiment is None else validate_name("the name of an experiment", experiment)
     continued: int | str | None = None if resume is None else run_id_of(resume)
@@ -176,7 +186,9 @@ def start_run(
     settings = {"offline": offline, "location": location, "storage_options": storage_options}
     spec = RunSpec(
         begin=begin,
-        config=run_config(options, exit_timeout_s, mask_secrets=mask_secrets, **settings),
+        config=run_config(
+            options, exit_timeout_s, mask_secrets=mask_secrets, capture_output=capture_output, **settings
+        ),
         ttl_s=ttl_s,
         reclaim=reclaim,
         params=validate_params(params, mask_secrets=mask_secrets),
@@ -187,6 +199,8 @@ def start_run(
     run = CONNECTIONS.acquire(_url(endpoints), options, lambda store: _start_on(store, prefix, spec))
     if isinstance(role := run._started._role, Participant):
         role.worker()  # a rank that has not joined yet keeps trying, even if it logs nothing
+    else:
+        announce(run.name, run._started._console, role.header)
     return run
 
 
@@ -258,15 +272,59 @@ def download(
         NotFound: nothing has that name.
         replica.datasets.content.ContentError: the files are missing, changed or unreachable.
     """
-    if isinstance(ref, SyncRun):
-        if endpoints is None:
-            header = ref._started._role.header
-            endpoints, prefix = header.url, header.prefix
-        ref = ref.id or ref.execution  # the latter explains that the run is not in the store yet
+    ref, endpoints, prefix = _locate(ref, endpoints, prefix)
     artifact, options = _with_connection(
         endpoints, lambda store: find_files(Metadata(store, prefix=prefix), ref, name, storage_options)
     )
     return fetch_files(artifact, target, options)
+
+
+def logs(
+    run: str | Ref | SyncRun,
+    *,
+    endpoints: str | None = None,
+    storage_options: Mapping[str, Any] | None = None,
+    prefix: str = PREFIX,
+) -> str:
+    """Return a run's output so far, followed by the tracebacks of its failure: ``print(synod.logs(run))``.
+
+    A traceback is always kept, up to 8,000 characters, in the tag ``synod.traceback``. Other ranks than 0 share the
+    tags ``synod.traceback.1`` to ``synod.traceback.7``. Resuming the run removes them.
+
+    Output is kept with ``capture_output=True``, in a file below ``logs/`` for each attempt and rank:
+
+    - It has standard output and standard error, also of C libraries and child processes. On Windows, it has only what
+      Python writes. The streams still reach their destinations.
+    - It keeps the first 128 KiB and the last 896 KiB, 4,000 characters of a line, and the last state of a progress bar.
+    - Secrets are masked by name, as in ``api_key: ...``, by form, and by value if an environment variable has them.
+    - It is uploaded every second at first, and later every 30 s. If the process is killed, the next attempt on its
+      host or ``synod md sync`` uploads the rest, up to the last second.
+
+    Args:
+        endpoints: as for `connect`; for a run from `start_run`, by default the run's own store and prefix.
+
+    Raises:
+        NotFound: there is no such run.
+        replica.datasets.content.ContentError: the files are missing or unreachable.
+    """
+    run, endpoints, prefix = _locate(run, endpoints, prefix)
+
+    def read(store: Store) -> str:
+        metadata = Metadata(store, prefix=prefix)
+        identity = (metadata.lookup(run) if isinstance(run, str) else metadata.get(run)).id
+        return store.call(lambda inner: LogReader(metadata._inner(inner).backend, identity, storage_options).read())[0]
+
+    return _with_connection(endpoints, read)
+
+
+def _locate(ref: str | Ref | SyncRun, endpoints: str | None, prefix: str) -> tuple[str | Ref, str | None, str]:
+    """Replace a live run by its id, and by default take its store and prefix."""
+    if not isinstance(ref, SyncRun):
+        return ref, endpoints, prefix
+    if endpoints is None:
+        header = ref._started._role.header
+        endpoints, prefix = header.url, header.prefix
+    return ref.id or ref.execution, endpoints, prefix  # the latter explains that the run is not in the store yet
 
 
 def set_alias(

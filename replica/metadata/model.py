@@ -107,6 +107,9 @@ FAILED: Final = "FAILED"
 CANCELED: Final = "CANCELED"
 """States of an execution."""
 
+TRACEBACK_TAGS: Final = ("synod.traceback", *(f"synod.traceback.{number}" for number in range(1, 8)))
+"""The traceback of a failed run's owner, and those of its other ranks, which share seven. A resume removes them."""
+
 LEASE_ENDED: Final = "its lease ended while it was running"
 """The stored error of an execution whose process died. It is part of the format: reclaiming compares it."""
 

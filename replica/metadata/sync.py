@@ -241,7 +241,7 @@ class SyncLoad:
 
     @property
     def acknowledged(self) -> int:
-        """See `Load.acknowledged`."""
+        """The number of calls known to be committed."""
         return self._started.acknowledged
 
     def __enter__(self) -> Self:
@@ -272,7 +272,7 @@ class SyncChanges(Generic[T]):
 
     @property
     def revision(self) -> int:
-        """See `Changes.revision`."""
+        """The first revision whose changes have not all been delivered."""
         return self._changes.revision
 
     def next(self, *, timeout_s: float | None = None) -> T:

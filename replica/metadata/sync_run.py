@@ -47,7 +47,11 @@ def _storing(
 
 @facade
 class SyncRun:
-    """A live run, created by `start_run`, `Metadata.execution` or `Metadata.resume`. See `Run`."""
+    """A live run, created by `start_run`, `Metadata.execution` or `Metadata.resume`.
+
+    What it logs goes to a spool on local disk, and is uploaded from there exactly once. Forked children and processes
+    that unpickle it are *workers*: they log to it, and cannot declare outputs or end it. `Run` is the same for asyncio.
+    """
 
     def __init__(
         self,
@@ -82,6 +86,8 @@ class SyncRun:
     id = forward("_started", Run.id)
     ref = forward("_started", Run.ref)
     mlflow_id = forward("_started", Run.mlflow_id)
+    name = forward("_started", Run.name)
+    url = forward("_started", Run.url)
     held = forward("_started", Run.held)
     is_owner = forward("_started", Run.is_owner)
     pending = forward("_started", Run.pending)
@@ -129,7 +135,14 @@ class SyncRun:
         custom: Mapping[str, Any] | None = None,
         external_id: str | None = None,
     ) -> Output:
-        """See `Run.add_output`."""
+        """Declare an output. It is published when the run completes, with all the others or not at all.
+
+        The type and the name are checked against the store, if that is reachable.
+
+        Raises:
+            WrongState: the run has ended, or this process is a worker.
+            InvalidValue, AlreadyExists, UnitTooLarge: it cannot be published, or not together with the others.
+        """
         result = self._owning_if_alone()._result
         fields = {"role": role, "name": name, "uri": uri, "digest": digest, "external_id": external_id}
         return self._metadata.store.call(
@@ -153,13 +166,19 @@ class SyncRun:
     def complete(self) -> None:
         """See `Run.complete`."""
         owner = self._owning_if_alone()._owner
+        self._started._stop_capture()
         if queue := owner.pending_files():
             queue.wait()
         owner.record_completion()
         self._upload_end(owner, COMPLETE)
 
     def finish(self, error: BaseException | None = None) -> None:
-        """End the run as leaving its block does; for a run that is used without ``with``."""
+        """End the run as leaving its block does; for a run that is used without ``with``.
+
+        Args:
+            error: the exception that ends it, as ``FAILED`` or ``CANCELED``. Without one, it is ``COMPLETE``.
+        """
+        self._started._stop_capture()
         if isinstance(role := self._started._role, Participant):
             if role.leave(error) and self._on_end is not None:
                 try:

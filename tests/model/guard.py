@@ -13,7 +13,7 @@ READS = "it writes nothing"
 
 REASONS = {
     READS: """
-        synod.connect, synod.connect_async, synod.download, synod.runs, synod.promotions,
+        synod.connect, synod.connect_async, synod.download, synod.logs, md logs, synod.runs, synod.promotions,
         synod.watch_promotions, Metadata.promotions, Metadata.watch_promotions, md promotions,
         Metadata.aliases, Metadata.asset, Metadata.assets, Metadata.audit, Metadata.by_external_id, Metadata.by_name,
         Metadata.check_files, Metadata.child_runs, Metadata.children_of, Metadata.contexts_of, Metadata.curves,

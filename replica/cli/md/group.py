@@ -27,7 +27,7 @@ from replica.cli.md.maintenance import backup, check, relocate, restore, upgrade
 from replica.cli.md.promotions import promotions, protect, rollback, stage
 from replica.cli.md.runs import metrics, runs
 from replica.cli.md.space import delete, gc, prune, purge, usage
-from replica.cli.md.tracking import cancel, download, sync, takeover
+from replica.cli.md.tracking import cancel, download, logs, sync, takeover
 from replica.cli.md.updates import alias, archive, publish, tag
 from replica.cli.summaries import SummaryGroup
 from replica.output import json_text, printable
@@ -330,6 +330,7 @@ for command in (
     usage,
     cancel,
     download,
+    logs,
     sync,
     takeover,
     export_command,

@@ -1,8 +1,9 @@
-"""The commands for trainings: `synod md sync`, `takeover`, `cancel` and `download`."""
+"""The commands for trainings: `synod md sync`, `takeover`, `cancel`, `download` and `logs`."""
 
 from __future__ import annotations
 
 import sys
+import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -13,10 +14,15 @@ from click.core import ParameterSource
 from replica.cli.connection import connection_options, open_store
 from replica.cli.exit_status import EXIT_STATUS_HELP, FAILED, NOT_DONE, fail
 from replica.cli.md.common import open_metadata, print_table, ref_argument, store_options, to_builtins
-from replica.output import json_text, printable
+from replica.output import json_text, printable, printable_lines
 
 if TYPE_CHECKING:
+    from replica.client import AsyncStore
+    from replica.metadata import Metadata
+    from replica.metadata.backend import Backend
     from replica.metadata.tracking.recovery import SpooledRun
+
+FOLLOW_EVERY_S = 1.0
 
 
 @click.command(epilog=EXIT_STATUS_HELP)
@@ -73,7 +79,7 @@ def sync(
 
 
 def _upload(runs: Sequence[SpooledRun], prefix: str, connection: dict[str, Any], *, independent: bool) -> None:
-    from replica.client import AsyncStore, SynodError
+    from replica.client import SynodError
     from replica.metadata import AsyncMetadata
     from replica.metadata.tracking.recovery import upload_run
 
@@ -167,3 +173,39 @@ def download(*, ref: str, name: str | None, target: str | None, as_json: bool, *
     except ContentError as error:
         fail(error, FAILED)
     click.echo(json_text({"path": str(path), "id": artifact.id}) if as_json else printable(str(path)))
+
+
+@click.command(epilog=EXIT_STATUS_HELP)
+@ref_argument
+@click.option("--follow", "-f", is_flag=True, help="Keep printing new lines until the run ends.")
+@store_options
+def logs(*, ref: str, follow: bool, as_json: bool, **connection: Any) -> None:
+    """Print a run's output, if it was started with capture_output=True, and the traceback of its failure.
+
+    With --json, each piece of text is an object on a line of its own.
+    """
+    from replica.datasets.content import ContentError
+    from replica.metadata.tracking.logs import LogReader
+
+    try:
+        with open_metadata(as_json=as_json, **connection) as metadata:
+            reader = LogReader(metadata.store.call(lambda store: _backend(metadata, store)), metadata.lookup(ref).id)
+            is_empty = True
+            while True:
+                text, run = metadata.store.call(lambda _store: reader.read(follow=follow))
+                is_last, is_empty = not follow or run.state != "RUNNING", is_empty and not text
+                if not as_json:
+                    click.echo("\t".join(map(printable_lines, text.split("\t"))), nl=False)
+                elif text or is_last:
+                    click.echo(json_text({"id": run.id, "state": run.state, "error": run.error, "text": text}))
+                if is_last:
+                    break
+                time.sleep(FOLLOW_EVERY_S)
+    except ContentError as error:
+        fail(error, FAILED)
+    if is_empty and not as_json:
+        click.echo(printable(f"{run.label} has no output. start_run(capture_output=True) keeps it"), err=True)
+
+
+async def _backend(metadata: Metadata, store: AsyncStore) -> Backend:
+    return metadata._inner(store).backend

@@ -231,7 +231,7 @@ class Store:
 
     @property
     def cluster(self) -> str:
-        """See `AsyncStore.cluster`."""
+        """The identity of the cluster; empty before the first operation. A restored cluster has a new one."""
 
         async def read(store: AsyncStore) -> str:
             return store.cluster
@@ -240,7 +240,7 @@ class Store:
 
     @property
     def read_modes(self) -> tuple[str, ...]:
-        """See `AsyncStore.read_modes`."""
+        """The methods for linearizable reads that the cluster's protocol offers, each a valid ``consistency``."""
 
         async def read(store: AsyncStore) -> tuple[str, ...]:
             return store.read_modes

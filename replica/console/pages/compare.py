@@ -11,11 +11,12 @@ from starlette.responses import Response
 
 from replica.console.columns import is_internal
 from replica.console.groups import is_finite_number
+from replica.console.labels import label_runs
 from replica.console.pages.curve_data import COMPARED_MAX
 from replica.console.pages.metric_search import search_metrics
 from replica.console.pages.query_params import id_list_param
 from replica.console.related import for_display, read_related
-from replica.console.rendering import name_of, render_page
+from replica.console.rendering import render_page
 from replica.metadata import AsyncMetadata, NotFound
 from replica.metadata.model import AnyObject
 
@@ -46,6 +47,7 @@ async def compare(request: Request) -> Response:
     summaries = [related[each.id].metrics for each in runs]
     metrics = search_metrics(request, (name for some in summaries for name in some))
     rows = rows_of(runs, {identity: each.params for identity, each in related.items()})
+    labels = label_runs(runs, related)
     results = [
         Row(name=name, values=[some[name].last if name in some else None for some in summaries])
         for name in metrics.names
@@ -55,10 +57,11 @@ async def compare(request: Request) -> Response:
         "compare.html",
         title="Compare runs",
         runs=runs,
+        labels=labels,
         rows=rows,
         metrics=metrics,
         results=results,
-        axes=axes_of(runs, rows + results),
+        axes=axes_of([labels[each.id] for each in runs], rows + results),
         revision=revision,
     )
 
@@ -75,12 +78,12 @@ def rows_of(runs: list[AnyObject], params: Mapping[int, Mapping[str, Any]]) -> l
     return sorted(rows, key=lambda row: not row.differs)
 
 
-def axes_of(runs: list[AnyObject], rows: list[Row]) -> dict[str, Any]:
+def axes_of(labels: list[str], rows: list[Row]) -> dict[str, Any]:
     """Return the data of the scatter and parallel-coordinates plots: run names and numeric columns."""
     # The unary plus makes a plain float of a `SpelledNumber`.
     numeric = [row for row in rows if any(is_finite_number(value) for value in row.values)]
     return {
-        "runs": [name_of(each) for each in runs],
+        "runs": labels,
         "columns": [
             {"name": row.name, "values": [+value if is_finite_number(value) else None for value in row.values]}
             for row in numeric

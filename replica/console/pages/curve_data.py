@@ -15,11 +15,11 @@ from starlette.responses import Response
 
 from replica.console.curves import CurveCache
 from replica.console.groups import MeanCurve, RunGroup
+from replica.console.labels import read_labels
 from replica.console.pages.query_params import id_list_param, integer_param
 from replica.console.pages.table_query import TableQuery
 from replica.console.pages.tables import PLOTTED_GROUPS_MAX, find_groups
 from replica.console.related import read_summaries
-from replica.console.rendering import name_of
 from replica.metadata import AsyncMetadata
 
 COMPARED_MAX: Final = 50
@@ -37,10 +37,11 @@ async def curves(request: Request) -> Response:
     names, smoothing, zoom = _metrics(request), _smoothing(request), _zoom(request)
     revision = await metadata.at(integer_param(request, "at", 0) or None)
     found = await metadata.objects_at(runs, revision)
+    labels = await read_labels(metadata, [each for each in found if each is not None], revision)
 
     async def drawn(name: str) -> dict[str, Any]:
         lines = [
-            {"run": str(each.id), "label": name_of(each), "colour": index}
+            {"run": str(each.id), "label": labels[each.id], "colour": index}
             | msgspec.structs.asdict(
                 await cache.draw(metadata, each.id, name, revision=revision, smoothing=smoothing, zoom=zoom)
             )

@@ -1,4 +1,4 @@
-"""The console's file browser for a run or an artifact, with previews of images, tables and text."""
+"""The console's file browser for a run or an artifact, with previews of images, tables and text; a run's logs."""
 
 from __future__ import annotations
 
@@ -26,6 +26,9 @@ from replica.metadata import Artifact, AsyncMetadata, Execution
 from replica.metadata.backend import Backend
 from replica.metadata.lifecycle.run_directories import read_run_directory
 from replica.metadata.model import PURGED, AnyObject
+from replica.metadata.tracking.logs import tracebacks_of
+from replica.metadata.tracking.output_capture import OUTPUT_DIRECTORY, OUTPUT_FILE
+from replica.output import natural_key
 
 ENTRIES_PER_PAGE: Final = 200
 
@@ -59,7 +62,7 @@ async def browse(request: Request) -> Response:
         preview = None if located is None else await asyncio.to_thread(_preview, tree.root, located, path)
     if path and not entries:
         raise HTTPException(404, f"There is no file {path!r}")
-    entries.sort(key=lambda entry: not entry.is_directory)
+    entries.sort(key=lambda entry: (not entry.is_directory, natural_key(entry.name)))
     skipped = integer_param(request, "skip", 0)
     return render_page(
         request,
@@ -79,6 +82,49 @@ async def browse(request: Request) -> Response:
         at="",
         revision=revision,
     )
+
+
+async def show_logs(request: Request) -> Response:
+    """Show the end of a run's captured output, by default that of its last attempt's first rank, and its traceback."""
+    metadata: AsyncMetadata = request.state.visitor.metadata
+    revision = await metadata.revision()
+    run = await metadata.get(request.path_params["id"], at=revision)
+    with _as_http_error():
+        tree = await _tree(request, run, revision)
+        entries = await asyncio.to_thread(tree.entries, OUTPUT_DIRECTORY)
+        ranks = {entry.name: int(match[1]) for entry in entries if (match := OUTPUT_FILE.fullmatch(entry.name))}
+        selected = request.query_params.get("file") or max(ranks, key=lambda name: (-ranks[name], name), default="")
+        if selected and selected not in ranks:
+            raise HTTPException(404, f"There is no output {selected!r}")
+        path = f"{OUTPUT_DIRECTORY}/{selected}"
+        text, size = await asyncio.to_thread(_read_end, tree, path) if selected else ("", 0)
+    return render_page(
+        request,
+        "logs.html",
+        title=f"Logs of {run.label}",
+        of=run,
+        experiment=(await read_experiments(metadata, [run], revision)).get(run.id),
+        names=list(ranks),
+        selected=selected,
+        file_path=path,
+        text=text,
+        is_cut=size > TEXT_BYTES_MAX,
+        traceback=tracebacks_of(await metadata.tags(run.id, at=revision)),
+        outside=tree.outside,
+        at="",
+        revision=revision,
+    )
+
+
+def _read_end(tree: FileTree, path: str) -> tuple[str, int]:
+    """Return the last whole lines of a file, and its size."""
+    if (located := tree.locate(path)) is None:
+        raise NoData(f"There is no file {path!r}")
+    file, size = tree.root.open(located)
+    with file:
+        file.seek(max(0, size - TEXT_BYTES_MAX))
+        text = file.read(TEXT_BYTES_MAX).decode(errors="replace")
+    return text.partition("\n")[2] if size > TEXT_BYTES_MAX else text, size
 
 
 async def download(request: Request) -> Response:

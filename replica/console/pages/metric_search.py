@@ -13,6 +13,7 @@ from replica.console.columns import SYSTEM_METRICS
 from replica.console.pages.query_params import integer_param
 from replica.console.rendering import build_url
 from replica.metadata.model import MetricSummary
+from replica.output import natural_key
 
 METRICS_PER_PAGE: Final = 24
 
@@ -66,8 +67,7 @@ def search_metrics(request: Request, names: Iterable[str]) -> MetricPage:
 
 def _sort_key(name: str) -> tuple[bool, bool, str, str]:
     """Sort system metrics last and numbered families before them, so that `layer2` follows `loss`, not `layer19`."""
-    padded = re.sub(r"[0-9]+", lambda digits: digits[0].zfill(20), name.casefold())
-    return name.startswith(SYSTEM_METRICS), re.search(r"[0-9][/.]|[/._-][0-9]", name) is not None, padded, name
+    return name.startswith(SYSTEM_METRICS), re.search(r"[0-9][/.]|[/._-][0-9]", name) is not None, *natural_key(name)
 
 
 def has_curve(summary: MetricSummary) -> bool:

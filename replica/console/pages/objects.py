@@ -19,6 +19,7 @@ from replica.metadata import AsyncMetadata, Edge, Execution
 from replica.metadata.model import FILE_TYPE, AnyObject
 from replica.metadata.query.plan import RelatedData
 from replica.metadata.storage.keys import type_number
+from replica.metadata.tracking.logs import tracebacks_of
 
 NEIGHBOURS_MAX: Final = 200
 """Related objects that are listed under one heading; the rest are counted."""
@@ -68,6 +69,7 @@ async def show(request: Request) -> Response:
     edges, files = await _without_files(metadata, found, edges, revision)
     metrics = search_metrics(request, summaries[identity])
     shown = for_display([found], {identity: RelatedData(tags=tags, params=params)})[identity]
+    traceback = tracebacks_of(tags)
     note = tags.pop(note_tag(tags), "")
     tags = {name: text for name, text in tags.items() if not is_internal(f"tags.{name}")}
     return render_page(
@@ -84,6 +86,7 @@ async def show(request: Request) -> Response:
         experiment=experiments.get(identity),
         mlflow_id=found.mlflow_id if isinstance(found, Execution) else "",
         note=note,
+        traceback=traceback,
         tags={name: text for name, text in tags.items() if not name.startswith(SYSTEM_TAGS)},
         system_tags={name: text for name, text in tags.items() if name.startswith(SYSTEM_TAGS)},
         params=shown.params,

@@ -12,6 +12,7 @@ from starlette.responses import Response
 
 from replica.console.columns import Column, available_columns, cells, default_columns, field_of, offered_columns
 from replica.console.groups import RunGroup, group_runs, mean_and_deviation
+from replica.console.labels import label_runs
 from replica.console.nesting import NestedRow, nest_runs
 from replica.console.pages.metric_search import has_curve
 from replica.console.pages.table_query import NEWEST, TableQuery
@@ -21,6 +22,7 @@ from replica.metadata import AsyncMetadata, FilterError, Page, UnknownProperty, 
 from replica.metadata.model import ACTIVE_FILTER, EXPERIMENT, AnyObject, Kind
 from replica.metadata.objects.params import PREVIEW_PARAMS
 from replica.metadata.query.plan import RelatedData, parse_order
+from replica.output import natural_key
 
 GROUPED_MAX: Final = 1000
 """Runs that are grouped: the first in the table's order."""
@@ -71,6 +73,7 @@ async def _table(request: Request, kind: Kind, title: str) -> Response:
     answer, (revision, types, choices) = await asyncio.gather(_run_query(metadata, query, token), menus())
     found = Page(items=(), revision=revision) if answer.found is None else answer.found
     related, revision = for_display(found.items, answer.related), found.revision
+    labels = label_runs(found.items, related)
     available = available_columns([each for each in types if query.type in {"", each.name}], found.items, related)
     known = {each.field: each for each in available}
     shown = [known.get(each) or Column.of(each) for each in query.columns] or default_columns(available)
@@ -99,6 +102,7 @@ async def _table(request: Request, kind: Kind, title: str) -> Response:
         choices=choices,
         found=found,
         rows=await _rows(metadata, query, found),
+        labels=labels,
         columns=shown,
         values=values,
         experiments=await read_experiments(metadata, found.items, revision) if by_experiment else {},
@@ -164,4 +168,4 @@ async def list_experiments(metadata: AsyncMetadata, revision: int, chosen: int =
         found = []
     if chosen and all(each.id != chosen for each in found):
         found.append(await metadata.get(chosen, at=revision))
-    return sorted(found, key=lambda each: (each.name or "").casefold())
+    return sorted(found, key=lambda each: natural_key(each.name or ""))

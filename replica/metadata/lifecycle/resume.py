@@ -22,7 +22,7 @@ from replica.metadata.lifecycle.media import discard_media, read_media
 from replica.metadata.lifecycle.states import read_run, write_state
 from replica.metadata.lifecycle.trash import revive
 from replica.metadata.metrics.names import is_system_metric
-from replica.metadata.model import COMPLETE, RUNNING, Execution, is_deleted
+from replica.metadata.model import COMPLETE, RUNNING, TRACEBACK_TAGS, Execution, is_deleted
 from replica.metadata.storage.transaction import TransactionBuilder
 
 NO_FENCE: Final = 0
@@ -75,10 +75,12 @@ async def resume_run(
             steps.append(int(earlier.value))  # an earlier truncation is unfinished
         truncate_at = min(steps, default=None)
         txn.put(key, b"" if truncate_at is None else b"%d" % truncate_at)
+        await backend.tags.write_tags(txn, identity, dict.fromkeys(TRACEBACK_TAGS))
         after = msgspec.structs.replace(await revive(backend, txn, before, contexts), state=RUNNING, error="")
         return await write_state(backend, txn, before, after, lease=lease)
 
-    execution = await backend.db.transact("resume execution", build, prefetch=(backend.keys.object(identity), key))
+    inputs = (backend.keys.object(identity), key, *(backend.keys.tag(identity, name) for name in TRACEBACK_TAGS))
+    execution = await backend.db.transact("resume execution", build, prefetch=inputs)
     fence = execution.revision
     if truncate_at is not None:
         await backend.truncator.truncate(identity, truncate_at, fence)

@@ -19,6 +19,7 @@ from replica.metadata.model import CANCELED, FAILED, FILE_TYPE, LEASE_ENDED, Art
 from replica.metadata.objects.params import read_params
 from replica.metadata.objects.staging import roll_back_dead
 from replica.metadata.storage.keys import EdgeCode, trailing_id
+from replica.output import natural_key
 
 
 class StoredRuns:
@@ -47,7 +48,7 @@ class StoredRuns:
             for each in await self._backend.reader.neighbours(ref, EdgeCode.OUTPUTS, at, Artifact)
             if each.type == FILE_TYPE
         ]
-        files.sort(key=lambda each: (each.name, each.create_time_ms, each.created))
+        files.sort(key=lambda each: (natural_key(each.name or ""), each.create_time_ms, each.created))
         return {each.name or "": each for each in files}
 
     async def cancel(self, ref: Ref, reason: str = "cancelled from outside") -> Execution:

@@ -6,7 +6,10 @@ import argparse
 import dataclasses
 import datetime as dt
 import enum
-from collections.abc import Iterator, Mapping, Sequence
+import json
+from collections import UserString
+from collections.abc import Iterator, Mapping, MappingView, Sequence
+from collections.abc import Set as AbstractSet
 from types import SimpleNamespace
 from typing import Any, Final
 
@@ -33,6 +36,8 @@ BATCH_BYTES: Final = 512 << 10
 
 PREVIEW_PARAMS: Final = 100
 """Parameters of each run that a table of runs offers as columns."""
+
+_TEXTS: Final = (str, bytes, bytearray, memoryview, UserString, range)
 
 _params = msgspec.msgpack.Decoder(tuple[str, Any])
 decode_param: Final = _params.decode
@@ -81,6 +86,8 @@ def _fields(value: Any) -> Mapping[Any, Any] | None:
     if dataclasses.is_dataclass(value):
         return {each.name: getattr(value, each.name, None) for each in dataclasses.fields(value)}
     kind = type(value)
+    if attributes := getattr(kind, "__attrs_attrs__", None):
+        return {each.name: getattr(value, each.name, None) for each in attributes}
     # Named tuples, msgspec structs, pydantic models.
     for attribute in ("_fields", "__struct_fields__", "model_fields"):
         if isinstance(names := getattr(kind, attribute, None), tuple | dict):
@@ -112,15 +119,27 @@ def _simplify(value: Any, depth: int) -> Any:
     value = to_builtin(value.value if isinstance(value, enum.Enum) else value)
     if isinstance(value, dt.date | dt.time):
         return value.isoformat()
-    if isinstance(value, set | frozenset):
+    if isinstance(value, AbstractSet) and not isinstance(value, MappingView):
         value = sorted(value, key=repr)
     if (fields := _fields(value)) is not None:
         return {str(name): _simplify(each, depth + 1) for name, each in fields.items()}
-    if isinstance(value, list | tuple):
+    # Other sequences, such as Hydra's lists, may resolve their items only when they are read.
+    is_sequence = isinstance(value, Sequence | MappingView) and not isinstance(value, _TEXTS)
+    if isinstance(value, list | tuple) or (is_sequence and len(value) <= VALUE_BYTES_MAX):
         return [_simplify(each, depth + 1) for each in value]
     if getattr(value, "ndim", 0) and hasattr(value, "tolist"):
         return value.tolist()
     return value
+
+
+def to_text(value: Any) -> str:
+    """Convert a value to a label: a container to JSON, and anything else as `str` does."""
+    try:
+        value = _simplify(value, 0)
+        is_container = isinstance(value, list | dict)
+        return storable_text(json.dumps(value, ensure_ascii=False, default=str) if is_container else value)
+    except Exception:  # noqa: BLE001 - as in `flatten`
+        return _describe(value)
 
 
 def _describe(value: Any) -> str:

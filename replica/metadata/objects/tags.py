@@ -7,7 +7,7 @@ key, so writers of different tags do not conflict.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 import msgspec
 
@@ -15,6 +15,7 @@ from replica.client import KeyValue
 from replica.metadata.arguments import as_dict, as_text, id_of
 from replica.metadata.errors import InvalidValue
 from replica.metadata.model import MODEL_STAGE_TAG, NAME_BYTES_MAX, Ref
+from replica.metadata.objects.params import to_text
 from replica.metadata.storage.codec import encode
 from replica.metadata.storage.database import Database
 from replica.metadata.storage.keys import validate_text
@@ -148,6 +149,26 @@ def validate_tags(tags: Mapping[str, str | None] | None) -> dict[str, str | None
         validate_text("the name of a tag", name, NAME_BYTES_MAX): _validate_value(name, value)
         for name, value in given.items()
     }
+
+
+def convert_tags(tags: Mapping[Any, Any] | None, warn: Callable[[str], object]) -> dict[str, str | None]:
+    """Return any number of tags as text, for a training, which no label is worth ending.
+
+    Raises:
+        InvalidValue: ``tags`` is no mapping.
+    """
+    converted: dict[str, str | None] = {}
+    for key, value in as_dict(tags, "tags").items():
+        try:
+            name = validate_text("the name of a tag", to_text(key), NAME_BYTES_MAX)
+        except InvalidValue as error:
+            warn(f"{error.reason}; that tag is left out")
+            continue
+        converted[name] = text = None if value is None else to_text(value)
+        if text is not None and len(text.encode()) > (limit := tag_bytes_max(name)):
+            converted[name] = text.encode()[: limit - 3].decode(errors="ignore") + "…"
+            warn(f"the tag {name!r} is truncated: a value has at most {limit} bytes")
+    return converted
 
 
 def _validate_value(name: str, value: object) -> str | None:

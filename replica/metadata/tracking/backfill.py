@@ -18,7 +18,7 @@ from replica.metadata.lifecycle.records import End, Header
 from replica.metadata.metrics.names import is_system_metric
 from replica.metadata.metrics.rows import Series
 from replica.metadata.metrics.series import STEP_MAX
-from replica.metadata.model import LATE_PROPERTY, Artifact
+from replica.metadata.model import LATE_PROPERTY, TRACEBACK_TAGS, Artifact
 from replica.metadata.objects.params import read_params
 from replica.metadata.storage.keys import EdgeCode
 from replica.metadata.tracking.recorder import SIGNAL_TAG
@@ -119,7 +119,7 @@ async def plan_backfill(backend: Backend, header: Header, report: Callable[[str]
         end_step=end_step,
         accepts_points=later[0].step is not None or header.turn == SUPERSEDED,
         params=set((await read_params(backend.db, [run], revision))[run]),
-        tags={SIGNAL_TAG, *(await backend.tags.tags_at([run], revision))[run]},
+        tags={SIGNAL_TAG, *TRACEBACK_TAGS, *(await backend.tags.tags_at([run], revision))[run]},
         files={output.name.rpartition("@")[0] if output.asset else output.name for output in newer if output.name},
         attempt_ms=attempts[position].time_ms,
         create_time_ms=create_time_ms,

@@ -12,10 +12,11 @@ from replica.metadata.lifecycle.records import Begin
 from replica.metadata.metrics.points import validate_step
 from replica.metadata.model import Artifact, Context, Execution, Ref
 from replica.metadata.objects.params import put_params
-from replica.metadata.objects.tags import validate_tags
+from replica.metadata.objects.tags import convert_tags
 from replica.metadata.properties import validate_custom, validate_name
 from replica.metadata.tracking.recorder import validate_params
 from replica.metadata.tracking.run import Run, run_config
+from replica.metadata.tracking.settings import logger
 from replica.metadata.tracking.starter import RunSpec
 from replica.metadata.tracking.system_metrics import SystemMonitor
 
@@ -43,21 +44,23 @@ class RunManager:
         properties: Mapping[str, Any] | None = None,
         custom: Mapping[str, Any] | None = None,
         parent: Ref | str | None = None,
-        tags: Mapping[str, str | None] | None = None,
+        tags: Mapping[str, Any] | None = None,
         machine: bool = False,
         ttl_s: float = TTL_S,
         params: object = None,
         reclaim: bool = False,
         exit_timeout_s: float | None = None,
         mask_secrets: bool = True,
+        capture_output: bool = False,
     ) -> Run:
         """Return a run as a context manager. It is ``RUNNING`` in the block, and publishes its outputs at the end.
 
             async with md.execution("Train", inputs=[data], context="exp7") as run:
                 run.output("Model", uri="s3://…", properties={"acc": 0.93})
 
-        An exception ends it as ``FAILED``, and cancellation or SIGTERM as ``CANCELED``; neither publishes outputs.
-        ``sys.exit(0)`` completes it. An outage of the store does not end it.
+        An exception ends it as ``FAILED``, with its traceback. Cancellation, SIGTERM and Optuna's ``TrialPruned`` end
+        it as ``CANCELED``. Neither publishes outputs. ``sys.exit(0)`` completes it. An outage of the store does not
+        end it.
 
         Args:
             inputs: artifacts; a mapping gives their roles.
@@ -71,7 +74,9 @@ class RunManager:
                 cancelled or permanently deleted meanwhile.
             exit_timeout_s: how long the end of the block waits for an unreachable store (30 s) before it leaves the
                 result in the spool for ``synod md sync``.
-            mask_secrets: store parameters such as ``hf_token`` as ``REDACTED``, with a warning.
+            mask_secrets: store parameters such as ``hf_token`` as ``REDACTED``, with a warning; also secrets in
+                the output and the traceback.
+            capture_output: keep what the process prints during the run. `synod.logs` reads it, and has the limits.
 
         Raises:
             RunLost: at the end of the block, if this process no longer owns the run. Nothing was published.
@@ -96,7 +101,7 @@ class RunManager:
             properties=dict(as_dict(properties, "properties")),
             custom=validate_custom(custom),
             parent=None if parent is None else run_id_of(parent),
-            tags=validate_tags(tags),
+            tags=convert_tags(tags, logger.warning),
             creation_times=[
                 (each.id, each.create_time_ms)
                 for each in (*(each for _, each in given), *contexts, parent)
@@ -109,7 +114,9 @@ class RunManager:
             ttl_s=ttl_s,
             params=validate_params(params, mask_secrets=mask_secrets),
             reclaim=reclaim,
-            config=run_config(self._db.store.options, exit_timeout_s, mask_secrets=mask_secrets),
+            config=run_config(
+                self._db.store.options, exit_timeout_s, mask_secrets=mask_secrets, capture_output=capture_output
+            ),
         )
         return Run(self._backend, spec)
 
@@ -123,6 +130,7 @@ class RunManager:
         reclaim: bool = False,
         exit_timeout_s: float | None = None,
         reopen: bool = False,
+        capture_output: bool = False,
     ) -> Run:
         """Continue an unfinished, failed or cancelled run: ``async with md.resume(run, step=1200) as run``.
 
@@ -138,7 +146,7 @@ class RunManager:
             machine=SystemMonitor() if machine else None,
             ttl_s=ttl_s,
             reclaim=reclaim,
-            config=run_config(self._db.store.options, exit_timeout_s),
+            config=run_config(self._db.store.options, exit_timeout_s, capture_output=capture_output),
         )
         return Run(self._backend, spec)
 

@@ -21,12 +21,14 @@ from replica.metadata.errors import RunLost, WrongState
 from replica.metadata.lifecycle.records import Begin, End, Header
 from replica.metadata.model import COMPLETE, RUN_TYPE, Artifact, Execution, now_ms
 from replica.metadata.storage.artifact_root import RootAccess, RootLocator
+from replica.metadata.tracking.failures import end_for, is_clean
 from replica.metadata.tracking.file_queue import FileQueue
 from replica.metadata.tracking.files import UploadFailed
 from replica.metadata.tracking.flusher import ANSWER_TIMEOUT_S, RETRY_S, UPLOAD_EVERY_S, Flusher
 from replica.metadata.tracking.heartbeat import Heartbeat
+from replica.metadata.tracking.output_capture import OutputCapture
 from replica.metadata.tracking.recorder import SIGNAL_TAG, Recorder, RunConfig
-from replica.metadata.tracking.result import DeclaredResult, end_for, is_clean
+from replica.metadata.tracking.result import DeclaredResult
 from replica.metadata.tracking.settings import logger, spool_root
 from replica.metadata.tracking.signals import SIGTERM, TERMINATION_TIMEOUT_S, raised_by_handler
 from replica.metadata.tracking.system_metrics import SystemMonitor
@@ -119,6 +121,10 @@ class Owner:
         SIGTERM.install()
         return self.recorder
 
+    def capture_output(self) -> OutputCapture:
+        """Start to capture this process's output."""
+        return OutputCapture(self.recorder, lambda: not self.flusher.unreachable)
+
     async def _log_system_metrics(self, seconds: int, values: Mapping[str, float]) -> None:
         self.live_recorder().points(seconds, values)
 
@@ -190,7 +196,8 @@ class Owner:
             return None
         if error is not None and raised_by_handler(error.__traceback__):
             self.on_sigterm()
-        end = end_for(error, terminated=self.terminated)
+        end = end_for(error, terminated=self.terminated, mask=self.recorder.mask)
+        self.recorder.note_failure(error)
         if end.state == COMPLETE:
             self.record_completion()
         elif self.terminated and self.result.outputs.items:

@@ -9,6 +9,7 @@ import time
 import uuid
 from collections.abc import Callable, Iterable, Mapping
 from fnmatch import fnmatchcase
+from functools import cached_property
 from pathlib import Path
 from typing import Any, Final
 
@@ -24,13 +25,14 @@ from replica.metadata.lifecycle.records import Header
 from replica.metadata.metrics.names import flatten_metric
 from replica.metadata.metrics.points import validate_metric_name, validate_metric_value, validate_step
 from replica.metadata.metrics.series import STEP_MAX
-from replica.metadata.model import LOGGED_PROPERTY, Artifact, Ref, now_ms
+from replica.metadata.model import LOGGED_PROPERTY, TRACEBACK_TAGS, Artifact, Ref, now_ms
 from replica.metadata.objects.params import PARAMS_MAX, batches, flatten
-from replica.metadata.objects.tags import TAGS_MAX, validate_tags
+from replica.metadata.objects.tags import TAGS_MAX, convert_tags
 from replica.metadata.properties import validate_custom
 from replica.metadata.space.deleter import validate_retention
 from replica.metadata.storage.addresses import artifact_location
 from replica.metadata.storage.artifact_root import RootAccess, named_target
+from replica.metadata.tracking.failures import failure_traceback
 from replica.metadata.tracking.file_copies import FileCopies
 from replica.metadata.tracking.file_queue import FileQueue
 from replica.metadata.tracking.files import (
@@ -44,7 +46,7 @@ from replica.metadata.tracking.files import (
 from replica.metadata.tracking.images import is_array
 from replica.metadata.tracking.media import MediaEncoder
 from replica.metadata.tracking.records import Input, LoggedFile, Params, Points, Tags
-from replica.metadata.tracking.redaction import REDACTED, redact
+from replica.metadata.tracking.redaction import REDACTED, TextMask, redact
 from replica.metadata.tracking.settings import logger
 from replica.metadata.tracking.spool import LogKind, LogWriter
 
@@ -66,6 +68,7 @@ class RunConfig(msgspec.Struct, frozen=True, kw_only=True):
     location: str = ""
     storage_options: Mapping[str, Any] | None = None
     mask_secrets: bool = True
+    capture_output: bool = False
 
 
 def validate_params(config: object, *, mask_secrets: bool = True) -> dict[str, Any]:
@@ -221,9 +224,27 @@ class Recorder:
         time_ms = ref.create_time_ms if isinstance(ref, Artifact) else now_ms()
         self.log.append(Input(used, as_text("a role", role), time_ms, exact=isinstance(ref, Artifact)))
 
-    def set_tags(self, tags: Mapping[str, str | None]) -> None:
-        """Set tags of the run; None removes one."""
-        self._append_tags(validate_tags(tags))
+    def set_tags(self, tags: Mapping[str, Any]) -> None:
+        """Set tags of the run; None removes one. Other values become text, as ``1`` becomes ``"1"``.
+
+        A value of more than 32 KiB is truncated, and a tag with an invalid name is left out, each with one warning.
+        """
+        self._append_tags(convert_tags(tags, lambda problem: self.warn_once(problem, problem)))
+
+    @cached_property
+    def mask(self) -> Callable[[str], str]:
+        """Masks the secrets in output and in error messages, unless the run keeps them."""
+        options = self.config.options
+        return TextMask(os.environ, [options.token, options.password]) if self.config.mask_secrets else str
+
+    def note_failure(self, error: BaseException | None) -> None:
+        """Tag the run with the traceback of the exception that ends this process's part, if that is a failure."""
+        if error is not None and (text := failure_traceback(error, self.mask)):
+            rank = self.header.attempt.launch.rank if self.header.attempt else 0
+            if rank and self.log.reader.kind == "worker":
+                self.set_tags({TRACEBACK_TAGS[1 + (rank - 1) % (len(TRACEBACK_TAGS) - 1)]: f"Rank {rank}: {text}"})
+            else:
+                self.set_tags({TRACEBACK_TAGS[0]: text})
 
     def attempt_tags(self, tags: Mapping[str, str | None]) -> None:
         """Append the validated tags of a new attempt, and remove the signal that ended the previous one."""
@@ -359,6 +380,15 @@ class Recorder:
         if failure is None and not queue.outage:
             queue.wait()
         return waiting.done
+
+    def store_now(self, record: LoggedFile, path: Path) -> bool:
+        """Upload a file quietly and without the queue. Returns False if it is not logged. Raises `UploadFailed`."""
+        if (target := self._target()) is not None:
+            record = store_files(record, path, self.header, target, quiet=True)
+            if not self.ended:
+                self.log.append(record)
+                return True
+        return False
 
     def _target(self) -> RootAccess | None:
         """Return where files go, or None if only the store knows that and does not answer."""

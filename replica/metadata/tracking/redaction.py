@@ -1,9 +1,9 @@
-"""Redaction of secrets in a run's parameters and command line: by their name, or by their form within a text."""
+"""Redaction of secrets in a run's parameters, command line and output: by their name, form or value."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 REDACTED: Final = "REDACTED"
@@ -48,6 +48,9 @@ _ISSUED_KEY: Final = re.compile(
 )
 _ASSIGNED_NAME: Final = re.compile(r"""(?<![\w.-])(?:([\w.-]++)(?:=|['"]: ?)|(--[\w.-]++) (?!-))""")
 _ASSIGNED_VALUE: Final = re.compile(r"""(['"])((?:(?!\1).)*)|[^\s&;,(){}'"]*""")
+_PRINTED_NAME: Final = re.compile(r"""(?<![\w.-])([\w.-]++)['"]?(?: *: +| += +| {2,}| *[│|] *)(?:(?:Basic|Bearer) )?""")
+_MAY_HAVE_SECRET: Final = re.compile(r"token|key|secret|pass|pwd|credential|authoriz|bearer|://|hf_|gh._|sk-|pat[_-]")
+KNOWN_SECRET_CHARACTERS_MIN: Final = 8
 _LITERALS: Final = frozenset({"none", "null", "true", "false"})
 
 
@@ -94,18 +97,47 @@ def redact_arguments(arguments: Sequence[str]) -> list[str]:
     return masked
 
 
+class TextMask:
+    """Masks printed text: what `redact` does, ``name: value`` as in YAML, and known secrets wherever they appear."""
+
+    def __init__(self, environment: Mapping[str, str], secrets: Iterable[str] = ()) -> None:
+        self._known: list[str] = []
+        # Variables such as GOOGLE_APPLICATION_CREDENTIALS hold a path.
+        self.add(value for name, value in environment.items() if is_secret(name, value) and value[0] != "/")
+        self.add(secrets)
+
+    def add(self, secrets: Iterable[str]) -> None:
+        """Mask these values from now on. A short one would match ordinary words."""
+        lines = {line.strip() for secret in secrets for line in secret.splitlines()}
+        long = (line for line in lines if len(line) >= KNOWN_SECRET_CHARACTERS_MIN)
+        self._known = sorted({*self._known, *long}, key=len, reverse=True)
+
+    def __call__(self, text: str) -> str:
+        """Return text with its secrets masked."""
+        for secret in self._known:
+            text = text.replace(secret, REDACTED)
+        if not _MAY_HAVE_SECRET.search(text.lower()):
+            return text
+        return _redact_assignments(_redact_text(text), _PRINTED_NAME)
+
+
 def _redact_text(text: str) -> str:
     """Mask passwords in URLs, keys of well-known issuers, and ``name=value`` as in a query, JSON or a ``repr``."""
-    text = _ISSUED_KEY.sub(REDACTED, _URL_PASSWORD.sub(rf"\1{REDACTED}", text))
+    return _redact_assignments(_ISSUED_KEY.sub(REDACTED, _URL_PASSWORD.sub(rf"\1{REDACTED}", text)), _ASSIGNED_NAME)
+
+
+def _redact_assignments(text: str, names: re.Pattern[str]) -> str:
     parts, copied = [], 0
-    for assignment in _ASSIGNED_NAME.finditer(text):
+    for assignment in names.finditer(text):
         name = assignment[1] or assignment[2]
         # The first test asks whether any value could be a secret under this name.
         if assignment.start() >= copied and is_secret(name, REDACTED * WORD_CHARACTERS_MAX):
             value = _ASSIGNED_VALUE.match(text, assignment.end())
             assert value is not None
             start, end = value.span(2 if value[1] else 0)
-            if is_secret(name, text[start:end]):
+            # In a sentence such as "next token: cat", a short value is a word.
+            is_word = names is _PRINTED_NAME and name.lower() == "token" and end - start <= WORD_CHARACTERS_MAX
+            if is_secret(name, text[start:end]) and not is_word:
                 parts += [text[copied:start], REDACTED]
                 copied = end
     return "".join([*parts, text[copied:]])

@@ -1,17 +1,16 @@
-"""The result of a live run: the outputs and properties that it declares, and the state that an exception gives it."""
+"""The result of a live run: the outputs and properties that it declares."""
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Mapping
-from typing import Any, Final
+from typing import Any
 
-from replica.metadata.arguments import as_dict, as_text, path_to_text, storable_text
+from replica.metadata.arguments import as_dict, as_text, path_to_text
 from replica.metadata.backend import Backend
 from replica.metadata.errors import InvalidValue
 from replica.metadata.lifecycle.outputs import Output, OutputList, check_unclaimed
-from replica.metadata.lifecycle.records import ERROR_CHARACTERS_MAX, Begin, End
-from replica.metadata.model import CANCELED, COMPLETE, FAILED, Kind
+from replica.metadata.lifecycle.records import Begin, End
+from replica.metadata.model import COMPLETE, Kind
 from replica.metadata.properties import (
     PROPERTIES_MAX,
     validate_custom,
@@ -20,8 +19,6 @@ from replica.metadata.properties import (
     validate_properties,
 )
 from replica.metadata.tracking.flusher import Flusher
-
-TERMINATED: Final = "terminated by SIGTERM"
 
 
 class DeclaredResult:
@@ -124,26 +121,3 @@ class DeclaredResult:
     def completion(self) -> End:
         """Return the record that completes the run."""
         return End(COMPLETE, outputs=self.outputs.specs(), properties=self._properties, custom=self._custom)
-
-
-def is_clean(error: BaseException | None) -> bool:
-    """Return True if a block that is left with ``error`` has succeeded."""
-    return error is None or (isinstance(error, SystemExit) and error.code in (None, 0))
-
-
-def end_for(error: BaseException | None, *, terminated: bool) -> End:
-    """Return the result, without outputs, of a process that leaves its run's block."""
-    if error is None or is_clean(error):
-        return End(CANCELED, TERMINATED) if terminated else End(COMPLETE)
-    if terminated:
-        return End(CANCELED, f"{TERMINATED} ({_reason(error)})")
-    return End(CANCELED if isinstance(error, asyncio.CancelledError | KeyboardInterrupt) else FAILED, _reason(error))
-
-
-def _reason(error: BaseException) -> str:
-    """Format an exception in one line. Its ``__str__`` is application code, which may itself fail."""
-    kind = type(error).__name__
-    try:
-        return storable_text(f"{kind}: {error}")[:ERROR_CHARACTERS_MAX]
-    except Exception as problem:  # noqa: BLE001 - the user's own error matters more
-        return f"{kind} (its message could not be formatted: {type(problem).__name__})"

@@ -18,6 +18,8 @@ from replica.metadata.errors import InvalidValue, WrongState
 from replica.metadata.lifecycle.records import ERROR_CHARACTERS_MAX, Begin, End
 from replica.metadata.model import CANCELED, COMPLETE, FAILED, RUN_TYPE, Artifact, Execution
 from replica.metadata.tracking.file_queue import FileQueue
+from replica.metadata.tracking.links import find_console, run_url
+from replica.metadata.tracking.output_capture import OutputCapture
 from replica.metadata.tracking.owner import Owner
 from replica.metadata.tracking.recorder import Recorder, RunConfig
 from replica.metadata.tracking.result import DeclaredResult
@@ -40,6 +42,8 @@ class Run:
         self._backend = store if isinstance(store, Backend) else store.backend
         self._spec = spec or _spec_from(self._backend, fields)
         self._last_role: Owner | Participant | None = None
+        self._console = ""
+        self._capture: OutputCapture | None = None
         self._next_step = 0
         self._relative_steps = False
         """Default steps count from the attempt's first step, which only the store knows."""
@@ -101,6 +105,16 @@ class Run:
         return ((self._last_role and self._last_role.execution) or self._spec.begin).type
 
     @property
+    def name(self) -> str | None:
+        """The run's name, as this process last saw it; None if it has none."""
+        return ((self._last_role and self._last_role.execution) or self._spec.begin).name
+
+    @property
+    def url(self) -> str:
+        """The run's page in the console of ``SYNOD_CONSOLE``, or of ``synod md root``, or else on this machine."""
+        return run_url(self._console, self._role.header)
+
+    @property
     def held(self) -> bool:
         """True if this process is known to hold the run's lease."""
         return self.is_owner and self._owner.heartbeat.held
@@ -126,7 +140,19 @@ class Run:
             raise WrongState(f"execution {self.id} has already started; a run can be entered only once")
         self._last_role, step = await RunStarter(self._backend, self._spec).start()
         self._next_step, self._relative_steps = step or 0, step is None
+        self._console = await find_console(self._backend, self._role.header)
+        if self._spec.config.capture_output:
+            self._capture = self._role.capture_output()
         return self
+
+    def _stop_capture(self) -> None:
+        """Store the rest of the output. This blocks, and precedes the end of the run."""
+        if self._capture is not None:
+            self._capture.stop()
+
+    async def _stop_capture_async(self) -> None:
+        if self._capture is not None:
+            await asyncio.to_thread(self._capture.stop)
 
     @overload
     async def log(self, values: Mapping[str, Any], /, *, step: int | None = None) -> None: ...
@@ -263,6 +289,7 @@ class Run:
             RunLost: the run was resumed, cancelled or deleted, or its lease ended while the process was paused.
         """
         owner = self._owner
+        await self._stop_capture_async()
         if queue := owner.pending_files():
             await queue.wait_async()
         owner.record_completion()
@@ -274,6 +301,7 @@ class Run:
         if state not in {FAILED, CANCELED}:
             raise InvalidValue(f"an aborted run must be {FAILED} or {CANCELED}, not {state!r}")
         if not (owner := self._owner).ended:
+            await self._stop_capture_async()
             owner.end(End(state, storable_text(error)[:ERROR_CHARACTERS_MAX]))
             await owner.upload_end(failing=True)
 
@@ -282,13 +310,16 @@ class Run:
         if not self.is_owner:
             return
         owner = self._owner
-        if queue := owner.pending_files(error):
-            try:
+        queue = owner.pending_files(error)
+        try:
+            await self._stop_capture_async()
+            if queue:
                 await queue.wait_async()
-            except asyncio.CancelledError as interruption:
+        except asyncio.CancelledError as interruption:
+            if queue:
                 queue.close()
-                await self.finish(interruption)
-                raise
+            await self.finish(interruption)
+            raise
         if (state := owner.record_end(error)) is not None:
             await owner.upload_end(failing=state != COMPLETE)
 
@@ -299,7 +330,13 @@ class Run:
         await self.finish(error)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return _as_worker, (self._role.handle, self._role.execution, self._next_step, self._relative_steps)
+        return _as_worker, (
+            self._role.handle,
+            self._role.execution,
+            self._next_step,
+            self._relative_steps,
+            self._console,
+        )
 
     # Steps of the methods above. They are public only because releases have exported them.
 
@@ -311,11 +348,11 @@ class Run:
     upload_end = delegate("_owner", Owner.upload_end)
 
     def pending_files(self, error: BaseException | None = None) -> FileQueue | None:
-        """See `Owner.pending_files`; None in a worker."""
+        """Return the files to wait for before the run completes; None in a worker."""
         return self._owner.pending_files(error) if self.is_owner else None
 
     def record_end(self, error: BaseException | None) -> str | None:
-        """See `Owner.record_end`; None in a worker."""
+        """Write the result to the spool, and return the state; None in a worker, or if the run has ended."""
         return self._owner.record_end(error) if self.is_owner else None
 
     def abandon(self) -> None:
@@ -328,11 +365,11 @@ class Run:
         return role.worker() if isinstance(role := self._role, Participant) else None
 
     def leave(self, error: BaseException | None) -> bool:
-        """See `Participant.leave`."""
+        """Upload the log of a rank other than 0. Returns False in other processes, or if repeated."""
         return self._last_role is not None and isinstance(role := self._role, Participant) and role.leave(error)
 
     async def upload_if_independent(self) -> None:
-        """See `Participant.upload_if_independent`."""
+        """After `leave`: start the attempt of a task whose rank 0 never came, and upload its spool."""
         if isinstance(role := self._role, Participant):
             await role.upload_if_independent(self._backend)
 
@@ -353,10 +390,13 @@ def _spec_from(backend: Backend, fields: Mapping[str, Any]) -> RunSpec:
     return RunSpec(begin=Begin(**begin), **{"config": run_config(backend.db.store.options), **given})
 
 
-def _as_worker(handle: RunHandle, execution: Execution | None, step: int = 0, relative_steps: bool = False) -> Run:
+def _as_worker(
+    handle: RunHandle, execution: Execution | None, step: int = 0, relative_steps: bool = False, console: str = ""
+) -> Run:
     """Rebuild a pickled run."""
     header = handle.header
     backend = Backend(AsyncStore(header.url, handle.config.options), prefix=header.prefix, actor=header.actor)
-    run = Run(backend, RunSpec(begin=Begin(type=RUN_TYPE), config=handle.config, ttl_s=0))
+    run = Run(backend, RunSpec(begin=header.begin or Begin(type=RUN_TYPE), config=handle.config, ttl_s=0))
+    run._console = console
     run._last_role, run._next_step, run._relative_steps = Participant(handle, execution), step, relative_steps
     return run

@@ -27,13 +27,14 @@ from replica.metadata.backend import Backend
 from replica.metadata.errors import RunLost
 from replica.metadata.lifecycle.records import Header
 from replica.metadata.model import RUNNING, Artifact, Execution
+from replica.metadata.tracking.failures import end_for
 from replica.metadata.tracking.files import UploadFailed
 from replica.metadata.tracking.flusher import UPLOAD_EVERY_S, Flusher
 from replica.metadata.tracking.handover import upload_own_attempts
 from replica.metadata.tracking.independent import resumes_by_id
+from replica.metadata.tracking.output_capture import OutputCapture
 from replica.metadata.tracking.recorder import Recorder, RunConfig
 from replica.metadata.tracking.records import Cursor
-from replica.metadata.tracking.result import end_for
 from replica.metadata.tracking.settings import spool_root
 from replica.metadata.tracking.shutdown import survive_exit
 from replica.metadata.tracking.signals import SIGTERM, TERMINATION_TIMEOUT_S
@@ -90,6 +91,10 @@ class Worker:
         atexit.register(self.close)
         if (multiprocessing := sys.modules.get("multiprocessing.util")) is not None:
             multiprocessing.Finalize(None, _close_all, exitpriority=0)  # its children skip atexit
+
+    def is_reachable(self) -> bool:
+        """Return True if the worker has joined its run, and its last upload did not fail."""
+        return self._connects and bool(self.recorder.header.id) and not (self._flusher and self._flusher.unreachable)
 
     def flush(self) -> None:
         """Upload this worker's log and files, unless only the owner can reach the store. Raises the store's errors."""
@@ -238,6 +243,10 @@ class Participant:
         SIGTERM.install()
         return recorder
 
+    def capture_output(self) -> OutputCapture | None:
+        """Start to capture the output of a rank. That of a child passes through its parent's capture."""
+        return OutputCapture(self.worker().recorder, self.worker().is_reachable) if self._is_rank else None
+
     async def flush(self) -> None:
         """See `Run.flush`."""
         await asyncio.to_thread(self.worker().flush)
@@ -249,8 +258,9 @@ class Participant:
         self._is_rank = False
         if (worker := _WORKERS.get((self.pid, self.header.key))) is not None:
             if not (header := worker.recorder.header).id and header.attempt is not None:
-                end = end_for(error, terminated=worker.terminated)
+                end = end_for(error, terminated=worker.terminated, mask=worker.recorder.mask)
                 worker.recorder.identify(replace(header, attempt=replace(header.attempt, end=end)))
+            worker.recorder.note_failure(error)
             worker.release()
             self._handle, self.pending = self._handle._replace(header=worker.recorder.header), worker.pending
         return True

@@ -10,6 +10,7 @@ PAGES = {
     "/runs": (30, "/runs?filter=metrics.loss<2"),
     "/runs/{id:int}": (13, "/runs/{run}"),
     "/runs/{id:int}/files": (13, "/runs/{run}/files"),
+    "/runs/{id:int}/logs": (14, "/runs/{run}/logs"),
     "/compare": (6, "/compare?runs={run}"),
     "/curves.json": (9, "/curves.json?runs={run}&metric=loss"),
     "/means.json": (38, "/means.json?group=params.lr&metric=loss"),

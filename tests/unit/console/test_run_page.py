@@ -3,6 +3,7 @@
 import html
 import json
 import re
+import sys
 
 import pytest
 
@@ -124,3 +125,53 @@ async def test_no_path_or_uri_leaves_the_artifact_root(console, logged, tmp_path
     report = await console.md.put_artifact("Report", uri=secret.as_uri())
     assert "are not listed" in (await console.get(f"/artifacts/{report.id}/files")).text
     assert (await console.get(f"/files/{report.id}?path=secret.txt")).status_code == 404
+
+
+@pytest.fixture
+def root_console(console, monkeypatch, tmp_path):
+    """A console that serves the files which runs log."""
+    monkeypatch.setenv("SYNOD_ARTIFACTS", console.app.state.artifacts.uri)
+    monkeypatch.setenv("SYNOD_SPOOL", str(tmp_path / "spool"))
+    return console
+
+
+async def test_the_logs_show_the_output_and_the_traceback_as_text(root_console, capsys):
+    console = root_console
+    with pytest.raises(ValueError, match="script"):  # noqa: PT012
+        async with console.md.execution("synod.run", capture_output=True) as run:
+            sys.stdout.write(f"printed {SCRIPT}\n")
+            raise ValueError(SCRIPT)
+    logs, overview = [(await console.get(f"/runs/{run.id}{tab}")).text for tab in ("/logs", "")]
+    assert f"printed {html.escape(SCRIPT)}" in logs
+    for page in (logs, overview):
+        assert page.count("Traceback (most recent call last)") == 1
+        assert SCRIPT not in page
+    assert "Traceback" not in (await console.get("/runs")).text
+    assert (await console.get(f"/runs/{run.id}/logs?file=../other")).status_code == 404
+    assert capsys.readouterr().out == f"printed {SCRIPT}\n"
+
+
+async def test_numbers_in_names_are_listed_in_their_order(root_console):
+    console, names = root_console, ["step-1", "Step-2", "step-10", "step-11"]
+    async with console.md.execution("synod.run", params=dict.fromkeys(names, 0)) as run:
+        for name in names:
+            await run.log_artifact(b"", name)
+    assert list(await console.md.files(run.id)) == names
+    assert re.findall(r"<span>(.tep-\d+)", (await console.get(f"/runs/{run.id}/files")).text) == names
+    assert re.findall(r'"row">(.tep-\d+)', (await console.get(f"/runs/{run.id}")).text) == names
+
+
+async def test_unnamed_runs_are_labelled_by_the_parameters_that_differ(console):
+    ids = []
+    for name, rate, depth in [(None, 0.1, 2), (None, 0.1, SCRIPT[:8]), (None, 0.2, 2), ("base", 0.3, 2)]:
+        params = {"opt": {"lr": rate}, "depth": depth, "seed": 1, "a_directory": f"out/{len(ids)}"}
+        async with console.md.execution("synod.run", name=name, params=params) as run:
+            await run.log(0, {"loss": 1.0})
+        ids.append(str(run.id))
+    (plot,) = (await console.get(f"/curves.json?runs={','.join(ids)}&metric=loss")).json()["plots"]
+    labels = [curve["label"] for curve in plot["curves"]]
+    expected = ["depth=2, lr=0.1", "depth=<script>, lr=0.1", "depth=2, lr=0.2", "base"]
+    assert [re.sub(r"^#\d+ ", "", label) for label in labels] == expected
+    for url in ("/runs", f"/compare?runs={','.join(ids)}"):
+        page = (await console.get(url)).text
+        assert all(f">{html.escape(label)}</a>" in page for label in labels)

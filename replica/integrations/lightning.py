@@ -1,0 +1,200 @@
+"""A logger for Lightning. Needs ``lightning`` or ``pytorch_lightning``, version 2."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import sys
+from collections.abc import Mapping
+from importlib.util import find_spec
+from typing import Any
+
+from replica.integrations.trainer_run import CHECKPOINT_ENTRY, TrainerRun
+from replica.metadata import SyncRun
+
+if "lightning" not in sys.modules and ("pytorch_lightning" in sys.modules or not find_spec("lightning")):
+    import pytorch_lightning as pl
+else:
+    import lightning.pytorch as pl
+
+__all__ = ["SynodLogger"]
+
+
+class SynodLogger(pl.loggers.Logger):  # type: ignore[misc]
+    """Tracks a Lightning training: ``Trainer(logger=SynodLogger(experiment="mnist"))``.
+
+    Rank 0 logs the hyperparameters and metrics. Another rank adds its traceback if it fails. The run ends with each
+    ``fit``, ``validate`` or ``test``, and a later one reopens it. Another ``fit`` from step 0 starts a new run.
+
+    ``fit(ckpt_path=...)`` continues the run with ``key``, or else the run that wrote the checkpoint, and removes the
+    points of the steps that it repeats. If the checkpoint's run is complete or in another experiment, a new run starts.
+    If the run with ``key`` is complete, ``fit`` raises `WrongState`. ``reopen=True`` continues a complete run.
+
+    With Fabric, which has no trainer, pass ``key`` and ``step`` to resume; the run ends with the process.
+
+    Args:
+        name: the run's name.
+        checkpoints: the name of a model. Each checkpoint of a ``ModelCheckpoint`` becomes its next version.
+        keep: purge all but this many of the run's checkpoints, the latest.
+        options: those of `synod.start_run`, such as ``experiment``, ``key``, ``tags`` and ``capture_output``; not
+            ``resume`` or ``rank``.
+    """
+
+    def __init__(
+        self, name: str | None = None, *, checkpoints: str | None = None, keep: int | None = None, **options: Any
+    ) -> None:
+        super().__init__()
+        self._tracker = TrainerRun(checkpoints, keep, {"name": name, **options})
+        self._hooks = _Hooks(self, self._tracker)
+
+    @property
+    def name(self) -> str:
+        """The experiment. Lightning's default directory for checkpoints is ``NAME/VERSION/checkpoints``."""
+        return _directory_name(self._tracker.identity["experiment"] or "default")
+
+    @property
+    def version(self) -> str:
+        """The run's key."""
+        return _directory_name(self._tracker.identity["key"])
+
+    @property
+    def run(self) -> SyncRun:
+        """The run, for images, files and tags. On another rank than 0, reading this joins the run as a worker."""
+        return self._hooks.tracker().run
+
+    @property
+    def experiment(self) -> SyncRun | None:
+        """Lightning's name for `run`."""
+        # Lightning reads this before each setup, and gives a logger no other way to its trainer. Only the trainer knows
+        # the checkpoint and the step at which it resumes.
+        caller = sys._getframe(1)
+        if caller.f_globals.get("__name__") == f"{pl.__name__}.trainer.call":
+            self._hooks.attach(caller.f_locals["trainer"])
+            return None
+        return self.run
+
+    def log_hyperparams(self, params: Any, *args: Any, **kwargs: Any) -> None:
+        """Log parameters, as `SyncRun.log_params` does."""
+        self._hooks.log_params(params)
+
+    def log_metrics(self, metrics: Mapping[str, float], step: int | None = None) -> None:
+        """Log numbers, as `SyncRun.log_metrics` does."""
+        self._hooks.log_metrics(metrics, step)
+
+    def after_save_checkpoint(self, checkpoint_callback: Any) -> None:
+        """Store the checkpoint, if ``checkpoints`` names a model."""
+        self._hooks.note_checkpoint(checkpoint_callback._last_checkpoint_saved)
+
+    def save(self) -> None:
+        """Hand a new checkpoint to the spool. Lightning calls this after it has logged."""
+        self._hooks.store_checkpoint()
+
+    def finalize(self, status: str) -> None:
+        """End the run, if ``status`` is ``success`` or ``failed``. Before Slurm requeues a job, it is neither."""
+        if status in {"success", "failed"}:
+            self._hooks.end((sys.exception() or RuntimeError("the trainer failed")) if status == "failed" else None)
+
+
+class _Hooks(pl.Callback):  # type: ignore[misc]
+    """Follows the trainer for a logger. A resumed fit starts its run at the first batch, whose step is certain."""
+
+    def __init__(self, logger: SynodLogger, tracker: TrainerRun) -> None:
+        self._logger, self._tracker = logger, tracker
+        self._trainer: Any = None
+        self._is_fitting = self._is_waiting = False
+        self._early_params: list[Any] = []
+        self._early_metrics: list[tuple[Mapping[str, float], int | None]] = []
+        """What was logged while `_is_waiting` for the first batch."""
+        self._checkpoint: tuple[str, int] | None = None
+        self._stored_step = -1
+
+    def attach(self, trainer: Any) -> None:
+        self._trainer, self._stored_step = trainer, -1
+        self._is_fitting = self._is_waiting = trainer.state.fn == "fit"
+        if self not in trainer.callbacks:
+            trainer.callbacks.insert(0, self)
+        self._share_identity()
+
+    def tracker(self) -> TrainerRun:
+        self._tracker.rank = self._trainer.global_rank if self._trainer else pl.utilities.rank_zero_only.rank
+        return self._tracker
+
+    def _share_identity(self) -> None:
+        self._tracker.identity = self._trainer.strategy.broadcast(self._tracker.identity)
+
+    def on_save_checkpoint(self, _trainer: Any, _module: Any, checkpoint: dict[str, Any]) -> None:
+        checkpoint[CHECKPOINT_ENTRY] = dict(self._tracker.identity)
+
+    def on_load_checkpoint(self, _trainer: Any, _module: Any, checkpoint: Mapping[str, Any]) -> None:
+        if self._is_waiting and self._is_logging():
+            self.tracker().select(checkpoint.get(CHECKPOINT_ENTRY), resumes=True)
+
+    def on_fit_start(self, trainer: Any, _module: Any) -> None:
+        may_resume = trainer.ckpt_path or trainer.global_step or trainer.strategy.restore_checkpoint_after_setup
+        if self._is_waiting and self._is_logging() and not may_resume:
+            self._begin(0)
+
+    def on_train_batch_start(self, trainer: Any, *_: Any) -> None:
+        if self._is_waiting and self._is_logging():
+            self._begin(trainer.fit_loop.epoch_loop._batches_that_stepped)  # the step that loggers receive
+        self.store_checkpoint()
+
+    def _is_logging(self) -> bool:
+        """Return False while a tuner has replaced the loggers."""
+        return self._logger in self._trainer.loggers
+
+    def _begin(self, step: int) -> None:
+        self._is_waiting = False
+        if not step and not self._trainer.ckpt_path:
+            self.tracker().select(None, resumes=False)
+        self.tracker().begin_training(step)
+        self._share_identity()
+        params, metrics, self._early_params, self._early_metrics = self._early_params, self._early_metrics, [], []
+        for each in params:
+            self.log_params(each)
+        for values, at in metrics:
+            if at is None or at >= step:  # the earlier attempt has logged the others
+                self.log_metrics(values, at)
+
+    def log_params(self, params: Any) -> None:
+        if self._is_waiting:
+            self._early_params.append(params)
+        else:
+            self.tracker().log_params(params)
+
+    def log_metrics(self, metrics: Mapping[str, float], step: int | None) -> None:
+        if self._is_waiting:
+            self._early_metrics.append((metrics, step))
+        else:
+            self.tracker().log_metrics(metrics, step)
+
+    def note_checkpoint(self, path: str) -> None:
+        """Lightning saves before it logs that step. The copy comes later, or a kill during it would lose the step."""
+        step = self._trainer.global_step
+        if self._tracker.checkpoints and step != self._stored_step and not self._is_waiting:
+            self._checkpoint, self._stored_step = (path, step), step
+
+    def store_checkpoint(self) -> None:
+        if (checkpoint := self._checkpoint) is not None:
+            self._checkpoint = None
+            self._tracker.log_checkpoint(*checkpoint)
+
+    def end(self, error: BaseException | None) -> None:
+        tracker, has_trained = self.tracker(), self._is_fitting and not self._is_waiting
+        self.store_checkpoint()
+        if error is None and self._is_waiting and self._trainer.ckpt_path and not tracker.rank:
+            tracker.live_run()  # the job was killed between its last checkpoint and its end
+        self._is_fitting = self._is_waiting = False
+        self._early_params, self._early_metrics = [], []
+        if error is None:
+            if has_trained:
+                tracker.end_training()
+            tracker.finish()
+        elif isinstance(error, pl.utilities.exceptions.SIGTERMException):  # a `SystemExit` with the status of success
+            tracker.finish(asyncio.CancelledError("Lightning has stopped the training"))
+        else:
+            tracker.fail(error)
+
+
+def _directory_name(name: str) -> str:
+    return re.sub(r"[^\w=,+-]", "_", name)

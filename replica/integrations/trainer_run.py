@@ -1,0 +1,174 @@
+"""The run behind a framework's logger: when it starts, which run a checkpoint continues, and when it ends.
+
+Every such run has a key, because a key can be resumed while the store is unreachable. Checkpoints carry it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import multiprocessing
+import os
+import uuid
+from collections.abc import Mapping
+from typing import Any, Final
+
+from replica.metadata import InvalidValue, RunLost, SyncRun, WrongState
+from replica.metadata.fluent import start_run
+from replica.metadata.space.deleter import validate_retention
+from replica.metadata.tracking.files import validate_artifact_name
+from replica.metadata.tracking.launch import validate_label
+from replica.metadata.tracking.settings import logger
+
+CHECKPOINT_ENTRY: Final = "synod"
+"""Where a checkpoint holds `TrainerRun.identity`."""
+
+FAILURE_TIMEOUT_S: Final = 5.0
+"""How long a rank that joins only to report its failure waits for the store at its end."""
+
+
+class TrainerRun:
+    """One process's view of the run. Rank 0 owns the run; another rank joins it only on demand.
+
+    Args:
+        checkpoints, keep: the model that receives the checkpoints, and how many of them stay.
+        options: for `start_run`.
+    """
+
+    def __init__(self, checkpoints: str | None, keep: int | None, options: Mapping[str, Any]) -> None:
+        inspect.signature(start_run).bind(**options)  # a misspelled option fails now, and not after the setup
+        if "resume" in options or "rank" in options:
+            raise InvalidValue("the trainer supplies the rank, and key= or a checkpoint names the run to continue")
+        if keep is not None and checkpoints is None:
+            raise InvalidValue("keep= counts stored checkpoints, so it needs checkpoints='MODEL-NAME'")
+        self.checkpoints = None if checkpoints is None else validate_artifact_name(checkpoints)
+        self._keep = None if keep is None else validate_retention(keep, None)
+        self.options = dict(options)
+        key = self.options.pop("key", None)
+        self._own_key = None if key is None else validate_label("the key of a run", key)
+        self.identity = {"key": self._own_key or uuid.uuid4().hex, "experiment": self.options.pop("experiment", None)}
+        """The arguments of `start_run` that name the run."""
+        self.rank = 0
+        self._run: SyncRun | None = None
+        self._last_run: SyncRun | None = None
+        self._trainings = 0
+        self._has_begun = False
+        self._is_adopted = False
+        """The identity is that of a checkpoint, and this process has not started that run yet."""
+        self._step = 0
+        self._logged: dict[str, Any] = {}
+        """The values at `_step`."""
+
+    def __getstate__(self) -> dict[str, Any]:
+        """A spawned process starts or joins the run itself."""
+        return vars(self) | {"_run": None, "_last_run": None}
+
+    @property
+    def run(self) -> SyncRun:
+        """The live run, or else the last one. If there is none, it is started."""
+        return self._run or self._last_run or self.live_run()
+
+    def live_run(self) -> SyncRun:
+        """Return the run, and start or reopen it if need be. No points are removed, unless the options name a step."""
+        if self._run is None:
+            # A spawned process cannot know whether an earlier one has completed the run.
+            is_spawned = multiprocessing.parent_process() is not None and not self._is_adopted
+            self._run = self._start(self.options.pop("step", None), reopen=is_spawned)
+        return self._run
+
+    def select(self, saved: object, *, resumes: bool) -> None:
+        """Choose the run of the next training, given the `identity` in its checkpoint, if any."""
+        before = self.identity
+        if not resumes and (self._trainings if self._own_key else self._has_begun):  # the next fold or trial
+            key = f"{self._own_key}-{self._trainings + 1}" if self._own_key else uuid.uuid4().hex
+            self.identity = before | {"key": key}
+        elif self._own_key is None and isinstance(saved, Mapping) and saved.get("key") not in {None, before["key"]}:
+            experiment = saved.get("experiment")
+            if before["experiment"] in {None, experiment}:
+                self.identity, self._is_adopted = {"key": saved["key"], "experiment": experiment}, True
+        if self.identity != before:
+            self.finish()
+            self._last_run, self._logged = None, {}
+
+    def begin_training(self, step: int, logged: Mapping[str, Any] | None = None) -> None:
+        """Start rank 0's attempt, which repeats the steps from ``step`` on. ``logged`` is the step before it."""
+        is_first, self._has_begun = not self._has_begun, True
+        if self.rank:
+            return
+        if not step and self._own_key is None and not self._is_adopted:
+            self.live_run()  # no earlier attempt can have this key
+            return
+        baseline = self._logged if is_first and step == self._step == 0 else {}  # an evaluation before the training
+        self.finish(asyncio.CancelledError("the training restarts the run at its own step"))
+        self._run = self._start(self.options.pop("step", step))
+        self._step, self._logged = step - 1, dict(logged or {})
+        if baseline:
+            self.log_metrics(baseline, 0)
+
+    def end_training(self) -> None:
+        """Note that a training has finished, so that the next one from step 0 gets another run."""
+        self._trainings += 1
+
+    def _start(self, step: int | None, *, reopen: bool = False, **overrides: Any) -> SyncRun:
+        options = self.options | overrides | {"rank": self.rank, "step": step}
+        is_adopted, self._is_adopted = self._is_adopted, False
+        is_own = self._last_run is not None or not (self._own_key or is_adopted)
+        options["reopen"] = reopen or is_own or options.get("reopen", False)
+        try:
+            return start_run(**options | self.identity)
+        except WrongState:
+            if not is_adopted or self.rank:
+                raise
+        logger.warning("the checkpoint's run is complete, so a new one starts. To continue it, pass reopen=True")
+        self.identity = self.identity | {"key": uuid.uuid4().hex}
+        return start_run(**options | self.identity)
+
+    def log_params(self, params: object) -> None:
+        """Log parameters on rank 0. Too many of them must not end the training."""
+        if not self.rank:
+            try:
+                self.live_run().log_params(params)
+            except InvalidValue as error:
+                logger.warning("the parameters are not stored: %s", error.reason)
+
+    def log_metrics(self, metrics: Mapping[str, Any], step: int | None) -> None:
+        """Log numbers on rank 0. Frameworks repeat some, such as the epoch, at one step: those are logged once."""
+        if self.rank:
+            return
+        if step is not None:
+            if step != self._step:
+                self._step, self._logged = step, {}
+            logged = self._logged
+            metrics = {name: value for name, value in metrics.items() if not _repeats(logged.get(name), value)}
+            logged.update(metrics)
+        self.live_run().log_metrics(metrics, step)
+
+    def log_checkpoint(self, path: str | os.PathLike[str], step: int) -> None:
+        """Store a checkpoint as the model's next version, in the background."""
+        assert self.checkpoints is not None
+        try:
+            self.live_run().log_model(
+                path, self.checkpoints, properties={"step": step}, keep=self._keep, background=True
+            )
+        except InvalidValue as error:
+            logger.warning("the checkpoint of step %d is not stored: %s", step, error.reason)
+
+    def fail(self, error: BaseException) -> None:
+        """End the run with an error. A process that has not started or joined it does so, to leave its traceback."""
+        if self._run is None and isinstance(error, Exception):
+            overrides = {"exit_timeout_s": FAILURE_TIMEOUT_S} if self.rank else {}
+            try:
+                self._run = self._start(None, **overrides)
+            except (WrongState, RunLost, InvalidValue) as problem:  # the training's own error matters more
+                logger.warning("the failure was not recorded: %s", problem.reason)
+        self.finish(error)
+
+    def finish(self, error: BaseException | None = None) -> None:
+        """End the run, or on another rank leave it."""
+        if (run := self._run) is not None:
+            self._run, self._last_run = None, run
+            run.finish(error)
+
+
+def _repeats(before: object, value: object) -> bool:
+    return isinstance(value, int | float) and isinstance(before, int | float) and before == value

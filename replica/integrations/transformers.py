@@ -1,0 +1,136 @@
+"""A callback for Hugging Face's ``Trainer``. Needs ``transformers``."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+from types import TracebackType
+from typing import Any, Final
+
+from accelerate.utils import broadcast_object_list, wait_for_everyone
+from transformers import TrainerCallback
+
+from replica.integrations.trainer_run import CHECKPOINT_ENTRY, TrainerRun
+from replica.metadata import SyncRun
+
+__all__ = ["SynodCallback"]
+
+LABEL_MAPS: Final = ("id2label", "label2id")
+"""Left out of the parameters, because they have an entry for each class."""
+
+
+class SynodCallback(TrainerCallback):  # type: ignore[misc]
+    """Tracks a training: ``Trainer(..., callbacks=[SynodCallback(experiment="bert")])``.
+
+    Rank 0 logs the training arguments, the configurations as ``model.*`` and ``peft.*``, and the metrics under the
+    trainer's names. Another rank adds its traceback if it fails. The run ends with each ``train``, ``evaluate`` or
+    ``predict``, and a later one reopens it. Another ``train`` from step 0, such as the next trial, starts a new run.
+    The trainer does not report exceptions: one that the program catches ends the run only with `SyncRun.finish`.
+
+    ``train(resume_from_checkpoint=...)`` continues the run with ``key``, or else the run that wrote the checkpoint, and
+    removes the points of the steps that it repeats. If the checkpoint's run is complete or in another experiment, a new
+    run starts. If the run with ``key`` is complete, ``train`` raises `WrongState`. ``reopen=True`` continues a complete
+    run.
+
+    Args:
+        name: the run's name; by default the training argument ``run_name``.
+        checkpoints: the name of a model. Each checkpoint's directory becomes its next version.
+        keep: purge all but this many of the run's checkpoints, the latest.
+        options: those of `synod.start_run`, such as ``experiment``, ``key``, ``tags`` and ``capture_output``; not
+            ``resume`` or ``rank``.
+    """
+
+    def __init__(
+        self, name: str | None = None, *, checkpoints: str | None = None, keep: int | None = None, **options: Any
+    ) -> None:
+        self._tracker = TrainerRun(checkpoints, keep, {"name": name, **options})
+        self._is_training = self._reports_failure = False
+
+    @property
+    def run(self) -> SyncRun:
+        """The run, for images, files and tags. On another rank than 0, reading this joins the run as a worker."""
+        return self._tracker.run
+
+    def on_init_end(self, args: Any, *_: Any, **__: Any) -> None:
+        """Learn the rank and the run's name."""
+        self._tracker.rank = args.process_index
+        if self._tracker.options["name"] is None and args.run_name not in {"", args.output_dir}:
+            self._tracker.options["name"] = args.run_name
+
+    def on_train_begin(self, args: Any, state: Any, *_: Any, model: Any = None, **__: Any) -> None:
+        """Start or resume the run, and log the parameters."""
+        self.on_init_end(args)
+        tracker, step = self._tracker, state.global_step
+        if self._is_training:
+            tracker.finish(RuntimeError("the trainer began again before it had finished"))
+            if state.is_hyper_param_search:
+                tracker.end_training()
+        self._is_training = True
+        tracker.select(state.stateful_callbacks.get(CHECKPOINT_ENTRY), resumes=step > 0)
+        # The trainer logs a step before it saves it.
+        logged = {name: value for entry in state.log_history if entry["step"] == step for name, value in entry.items()}
+        tracker.begin_training(step and step + 1, logged)
+        (tracker.identity,) = broadcast_object_list([tracker.identity])
+        state.stateful_callbacks[CHECKPOINT_ENTRY] = dict(tracker.identity)
+        tracker.log_params(args.to_dict() | _configurations(model))
+        if tracker.rank and not self._reports_failure:
+            self._report_uncaught_exceptions()
+
+    def _report_uncaught_exceptions(self) -> None:
+        def report(kind: type[BaseException], error: BaseException, trace: TracebackType | None) -> None:
+            previous(kind, error, trace)
+            if self._is_training:
+                self._tracker.fail(error)
+
+        previous, sys.excepthook, self._reports_failure = sys.excepthook, report, True
+
+    def on_log(self, args: Any, state: Any, *_: Any, logs: Mapping[str, Any] | None = None, **__: Any) -> None:
+        """Log the trainer's metrics at its global step."""
+        self._tracker.rank = args.process_index
+        self._tracker.log_metrics(logs or {}, state.global_step)
+
+    def on_save(self, args: Any, state: Any, *_: Any, **__: Any) -> None:
+        """Store the checkpoint, if ``checkpoints`` names a model."""
+        if self._tracker.checkpoints is None:
+            return
+        wait_for_everyone()  # each rank writes its own random state
+        if not self._tracker.rank:
+            name = f"checkpoint-{state.global_step}"
+            trials = Path(args.output_dir).glob(f"*/{name}") if state.is_hyper_param_search else ()
+            path = max(trials, key=lambda each: each.stat().st_mtime, default=Path(args.output_dir, name))
+            self._tracker.log_checkpoint(path, state.global_step)
+
+    def on_train_end(self, *_: Any, **__: Any) -> None:
+        """Complete the run."""
+        if self._is_training:
+            self._is_training = False
+            self._tracker.end_training()
+            self._tracker.finish()
+
+    def on_evaluate(self, *_: Any, **__: Any) -> None:
+        """Complete the run after an evaluation outside a training."""
+        if not self._is_training:
+            self._tracker.finish()
+
+    def on_predict(self, args: Any, state: Any, control: Any, metrics: Mapping[str, Any], **_: Any) -> None:
+        """Log the metrics of a prediction, which the trainer does not log."""
+        self.on_log(args, state, control, logs=metrics)
+        self.on_evaluate()
+
+
+def _configurations(model: Any) -> dict[str, Any]:
+    found: dict[str, Any] = {}
+    if hasattr(config := getattr(model, "config", None), "to_dict"):
+        found["model"] = _without_labels(config.to_dict())  # type: ignore[union-attr]
+    if adapters := getattr(model, "peft_config", None):
+        found["peft"] = adapters
+    return found
+
+
+def _without_labels(config: Mapping[str, Any]) -> dict[str, Any]:
+    return {
+        name: _without_labels(value) if isinstance(value, Mapping) else value
+        for name, value in config.items()
+        if name not in LABEL_MAPS
+    }

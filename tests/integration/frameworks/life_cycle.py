@@ -1,0 +1,120 @@
+"""Checks which run each call of a trainer logs to: evaluations, further trainings, checkpoints and failures."""
+
+import os
+import signal
+import sys
+
+import pytest
+import torch
+
+import synod
+
+assert not {"lightning", "transformers"} & sys.modules.keys()
+
+import lightning  # noqa: E402
+import transformers  # noqa: E402
+from lightning.pytorch.callbacks import LearningRateMonitor, ModelCheckpoint  # noqa: E402
+
+from synod.lightning import SynodLogger  # noqa: E402
+from synod.transformers import SynodCallback  # noqa: E402
+
+md = synod.Metadata(synod.connect())
+data = torch.utils.data.DataLoader(torch.randn(8, 2), batch_size=2)
+
+
+def steps(run, name="loss"):
+    return [point.step for point in md.metric(run.id, name)]
+
+
+def state(run):
+    return md.get(run.id).state
+
+
+class Regression(lightning.LightningModule):
+    def __init__(self, at_step_6=None):
+        super().__init__()
+        self.layer, self.at_step_6 = torch.nn.Linear(2, 1), at_step_6
+
+    def training_step(self, batch):
+        if self.global_step == 6 and self.at_step_6:
+            self.at_step_6()
+        self.log("loss", loss := self.layer(batch).square().mean())
+        self.log("mean", loss, on_step=False, on_epoch=True)
+        return loss
+
+    def validation_step(self, batch):
+        self.log("val_loss", self.layer(batch).square().mean())
+
+    def configure_optimizers(self):
+        return torch.optim.SGD(self.parameters(), 0.1)
+
+
+def trainer(logger, epochs=2, **checkpoint):
+    callbacks = [LearningRateMonitor("step"), ModelCheckpoint(save_last=True, **checkpoint)]
+    quiet = {"enable_progress_bar": False, "enable_model_summary": False}
+    return lightning.Trainer(logger=logger, max_epochs=epochs, log_every_n_steps=1, callbacks=callbacks, **quiet)
+
+
+def check_an_evaluation_before_a_fit_and_a_second_fit():
+    logger = SynodLogger(key="folds")
+    first = trainer(logger)
+    first.validate(Regression(), data, verbose=False)
+    first.fit(Regression(), data, data)
+    run = logger.run
+    assert (state(run), steps(run), steps(run, "val_loss")) == ("COMPLETE", [*range(8)], [0, 3, 7])
+    trainer(logger, 1).fit(Regression(), data)
+    assert (steps(run), steps(logger.run), md.tags(logger.run.id)["synod.key"]) == ([*range(8)], [*range(4)], "folds-2")
+    with pytest.raises(synod.WrongState, match="reopen=True"):
+        trainer(SynodLogger(key="folds")).fit(Regression(), data)
+    assert (state(run), steps(run)) == ("COMPLETE", [*range(8)])
+
+
+def check_a_resume_from_the_end_of_an_epoch(on_train_epoch_end):
+    options = {"dirpath": f"epochs-{on_train_epoch_end}", "save_on_train_epoch_end": on_train_epoch_end}
+    with pytest.raises(ZeroDivisionError):
+        trainer(failed := SynodLogger(), **options).fit(Regression(lambda: 1 / 0), data, data)
+    assert state(run := failed.run) == "FAILED"
+    assert "in training_step" in synod.logs(run)
+    trainer(SynodLogger(), **options).fit(Regression(), data, data, ckpt_path="last")
+    assert (state(run), steps(run), steps(run, "lr-SGD")) == ("COMPLETE", [*range(8)], [*range(8)])
+    assert steps(run, "mean") == steps(run, "val_loss") == [3, 7]
+    trainer(longer := SynodLogger(), 3, **options).fit(Regression(), data, data, ckpt_path="last")
+    assert (steps(run), steps(longer.run)) == ([*range(8)], [*range(8, 12)])
+
+
+def check_sigterm():
+    with pytest.raises(SystemExit):
+        trainer(logger := SynodLogger()).fit(Regression(lambda: os.kill(os.getpid(), signal.SIGTERM)), data)
+    assert (state(logger.run), steps(logger.run)) == ("CANCELED", [*range(7)])
+
+
+def check_the_trainer_of_transformers():
+    config = transformers.BertConfig(
+        vocab_size=9, hidden_size=4, num_hidden_layers=1, num_attention_heads=1, intermediate_size=4, num_labels=6000
+    )
+    rows = [{"input_ids": torch.randint(9, (4,)), "labels": number} for number in range(8)]
+    arguments = transformers.TrainingArguments("out", max_steps=2, logging_steps=1, run_name="bert", use_cpu=True)
+    model, callback = transformers.BertForSequenceClassification(config), SynodCallback()
+    both = transformers.Trainer(model, arguments, train_dataset=rows, eval_dataset=rows, callbacks=[callback])
+    both.evaluate()
+    both.train()
+    both.evaluate()
+    run = callback.run
+    assert (run.name, state(run), steps(run), steps(run, "eval_loss")) == ("bert", "COMPLETE", [1, 2], [0, 2])
+    assert md.params(run.id)["weight_decay"] == 0
+    both.train()
+    assert callback.run.id != run.id
+    assert steps(run) == steps(callback.run) == [1, 2]
+    arguments.max_steps, arguments.restore_callback_states_from_checkpoint = 3, True
+    longer = transformers.Trainer(model, arguments, train_dataset=rows, callbacks=[SynodCallback(reopen=True)])
+    longer.train(resume_from_checkpoint=True)
+    assert (steps(run), steps(callback.run)) == ([1, 2], [1, 2, 3])
+
+
+with pytest.raises(TypeError, match="experimnet"):
+    SynodLogger(experimnet="typo")
+check_an_evaluation_before_a_fit_and_a_second_fit()
+check_a_resume_from_the_end_of_an_epoch(on_train_epoch_end=True)
+check_a_resume_from_the_end_of_an_epoch(on_train_epoch_end=False)
+check_sigterm()
+check_the_trainer_of_transformers()
