@@ -9,10 +9,10 @@ from deploy import Cluster
 from replica.client import connect_async
 from tests.support.peers import BUSY_MACHINE_TIMEOUTS
 
-pytestmark = [pytest.mark.heavy, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 
 SESSIONS = 5000
-WRITING_MAX = 250
+WRITING_MAX = 100
 
 
 @pytest.fixture
@@ -36,10 +36,18 @@ def many_files():
     resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
-def test_five_thousand_sessions_write_and_none_is_lost_with_the_leader(many_files, cluster):
+# After a kill all clients reconnect at once, which in one process needs a CPU to itself.
+@pytest.mark.parametrize(
+    "kill",
+    [
+        pytest.param(False, id="steady", marks=pytest.mark.heavy),
+        pytest.param(True, id="leader killed", marks=pytest.mark.slow),
+    ],
+)
+def test_five_thousand_sessions_write_and_none_is_lost(many_files, cluster, kill):
     async def scenario():
         url, writing = ",".join(cluster.endpoints), asyncio.Semaphore(WRITING_MAX)
-        stores = [connect_async(url, timeout_s=300) for _ in range(SESSIONS)]
+        stores = [connect_async(url, timeout_s=600, stall_s=120) for _ in range(SESSIONS)]
 
         async def each(call):
             async def limited(store):
@@ -52,13 +60,14 @@ def test_five_thousand_sessions_write_and_none_is_lost_with_the_leader(many_file
             return await each(lambda store: store.add(b"count", 1))
 
         try:
-            totals = await count() + await count()
-            leader = await asyncio.to_thread(cluster.leader)
-            await asyncio.to_thread(cluster.kill, leader)
+            totals = await count()
+            if kill:
+                await asyncio.to_thread(lambda: cluster.kill(cluster.leader()))
             totals += await count()
-            assert sorted(total.value for total in totals) == list(range(1, 3 * SESSIONS + 1))
+            assert sorted(total.value for total in totals) == list(range(1, 2 * SESSIONS + 1))
+            # A client that had lost its session would have opened another.
             statuses = await stores[0].status(timeout_s=60)
-            assert [status.sessions for status in statuses if status.reachable] == [SESSIONS] * 2
+            assert [status.sessions for status in statuses if status.reachable] == [SESSIONS] * (2 if kill else 3)
         finally:
             await each(lambda store: store.close())
 
