@@ -34,7 +34,8 @@ SELECTED_MAX: Final = 30
 
 DEFAULT_COLUMNS_MAX: Final = 8
 
-OFFERED_MAX: Final = 100
+OFFERED_MAX: Final = 1000
+"""Columns of one namespace in the menu. Others can be typed."""
 
 ATTRIBUTES: Final = {"execution": ("error",), "artifact": ("version", "uri", "digest"), "context": ()}
 
@@ -163,14 +164,15 @@ def default_columns(available: Sequence[Column]) -> list[Column]:
 
 
 def offered_columns(available: Sequence[Column], shown: Sequence[Column]) -> list[Column]:
-    """Return the columns of the menu: the shown ones, then up to `OFFERED_MAX` of each namespace."""
+    """Return the columns of the menu: the shown ones, then up to `OFFERED_MAX` of each namespace, if possible varying."""
     counts: Counter[str] = Counter()
-    offered = list(shown)
-    for column in available:
+    fields = set()
+    for column in sorted(available, key=lambda each: not each.varies):
         counts[column.namespace] += 1
-        if counts[column.namespace] <= OFFERED_MAX and column not in shown:
-            offered.append(column)
-    return offered
+        if counts[column.namespace] <= OFFERED_MAX:
+            fields.add(column.field)
+    fields -= {each.field for each in shown}
+    return [*shown, *(each for each in available if each.field in fields)]
 
 
 def cells(items: Sequence[AnyObject], columns: Sequence[Column], related: Mapping[int, RelatedData]) -> list[list[Any]]:

@@ -20,12 +20,15 @@ from replica.console.related import for_display, read_experiments, read_related
 from replica.console.rendering import render_page
 from replica.metadata import AsyncMetadata, FilterError, Page, UnknownProperty, UnknownType
 from replica.metadata.model import ACTIVE_FILTER, EXPERIMENT, AnyObject, Kind
-from replica.metadata.objects.params import PREVIEW_PARAMS
+from replica.metadata.objects.params import PREVIEW_PARAMS, read_params
 from replica.metadata.query.plan import RelatedData, parse_order
 from replica.output import natural_key
 
 GROUPED_MAX: Final = 1000
 """Runs that are grouped: the first in the table's order."""
+
+SAMPLED_RUNS: Final = 4
+"""Of the runs with more than `PREVIEW_PARAMS` parameters, this many are read whole to find the other columns."""
 
 PLOTTED_GROUPS_MAX: Final = 10
 PLOTTED_METRICS_MAX: Final = 6
@@ -72,8 +75,14 @@ async def _table(request: Request, kind: Kind, title: str) -> Response:
 
     answer, (revision, types, choices) = await asyncio.gather(_run_query(metadata, query, token), menus())
     found = Page(items=(), revision=revision) if answer.found is None else answer.found
-    related, revision = for_display(found.items, answer.related), found.revision
-    labels = label_runs(found.items, related)
+    revision = found.revision
+    cut = [identity for identity, each in answer.related.items() if len(each.params) == PREVIEW_PARAMS]
+    whole = await read_params(metadata.backend.db, cut[:SAMPLED_RUNS], revision) if cut else {}
+    sampled = {
+        identity: msgspec.structs.replace(answer.related[identity], params=whole[identity]) for identity in whole
+    }
+    related = for_display(found.items, {**answer.related, **sampled})
+    labels = label_runs(found.items, related if len(cut) <= SAMPLED_RUNS else for_display(found.items, answer.related))
     available = available_columns([each for each in types if query.type in {"", each.name}], found.items, related)
     known = {each.field: each for each in available}
     shown = [known.get(each) or Column.of(each) for each in query.columns] or default_columns(available)
@@ -82,7 +91,7 @@ async def _table(request: Request, kind: Kind, title: str) -> Response:
     groups: list[RunGroup] = []
     if query.group and not answer.problem:
         found, groups = await find_groups(metadata, query, revision)
-    if groups or any(len(each.params) == PREVIEW_PARAMS for each in related.values()):
+    if groups or len(cut) > SAMPLED_RUNS:
         related = for_display(found.items, await read_related(metadata, found.items, revision, fields))
     values = dict(zip((each.id for each in found), cells(found.items, shown, related), strict=True))
     curves = [

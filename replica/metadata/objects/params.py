@@ -34,8 +34,8 @@ BATCH_PARAMS: Final = 200
 BATCH_BYTES: Final = 512 << 10
 """Bounds of one transaction."""
 
-PREVIEW_PARAMS: Final = 100
-"""Parameters of each run that a table of runs offers as columns."""
+PREVIEW_PARAMS: Final = 500
+"""Parameters that a table of runs reads of every run. Hugging Face's Trainer logs about 200."""
 
 _TEXTS: Final = (str, bytes, bytearray, memoryview, UserString, range)
 

@@ -221,3 +221,15 @@ async def test_nested_runs_follow_their_parent_even_if_it_is_on_another_page(con
         page = (await console.get(f"/runs?{query}")).text
         expected = [str(parent.id) for parent in parents]
         assert re.findall(r'data-parent="(\d+)', page) == re.findall(r'id="nested-(\d+)', page) == expected
+
+
+@pytest.mark.parametrize("count", [200, 1200])
+async def test_the_last_of_many_parameters_are_offered_and_shown(console, monkeypatch, count):
+    monkeypatch.setattr(tables, "SAMPLED_RUNS", 2)
+    for seed in (71, 72, 73):
+        params = {f"model.p{number}": 0 for number in range(count)} | {"seed": seed, "weight_decay": 0.1}
+        async with console.md.execution("synod.run", name="bert", params=params):
+            pass
+    page = (await console.get("/runs")).text
+    assert all(f'title="{seed}"' in page for seed in (71, 72, 73))
+    assert ('value="params.weight_decay"' in page) if count == 200 else ("more are not listed" in page)
