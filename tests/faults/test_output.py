@@ -98,4 +98,4 @@ def test_a_terminal_gets_the_link_and_stays_a_terminal(node):
         os.close(writer)
     (run,) = node.md.find("synod.run")
     assert shown.decode().startswith(f"Synod run tty: http://127.0.0.1:8400/runs/{run.id} ")
-    assert synod.logs(run, endpoints=node.endpoints) == "True\n"
+    assert synod.logs(run, endpoints=node.endpoints) == shown.decode().replace("\r", "")

@@ -2,7 +2,7 @@
 
 A record is one of ``("point", name, step, value)``, ``("param", name, value)``, ``("tag", name, value)``,
 ``("file", name, content, time, keep, pattern)``, ``("model", name, content, time, keep, alias)`` and
-``("end", state)``.
+``("end", state)``, which for a failure follows ``("traceback",)``.
 """
 
 import math
@@ -36,6 +36,7 @@ def start(model, attempt, run=None, *, leased):
         max((step + 1 for _, step, _ in run.points), default=0) if attempt.step is None else attempt.step
     )
     run.state, run.expired, run.owner, run.leased = RUNNING, False, attempt, leased
+    run.has_traceback = False
     run.revive()
     return True
 
@@ -98,6 +99,8 @@ def _apply(model, attempt, record):
                 record_moves(model)
             if keep:
                 model.prune_versions(run, keep, name)
+        case ("traceback",):
+            run.has_traceback = True
         case ("end", state) if run.unfinished:
             if run.deleted and not run.leased:
                 run.revive()  # it was deleted while it looked like a failure

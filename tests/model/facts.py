@@ -70,6 +70,7 @@ def _run(run, curves):
         "state": run.state,
         "deleted": run.deleted,
         "params": dict(run.params),
+        "has_traceback": run.has_traceback,
         "tags": dict(run.tags),
         "last": {name: AnyOf(value for step, value in curve if step == curve[-1][0]) for name, curve in curves.items()},
     }

@@ -5,7 +5,7 @@ from unittest import mock
 
 import replica.client
 from replica.metadata.backend import Backend
-from replica.metadata.tracking import connections, owner
+from replica.metadata.tracking import connections, output_capture, owner
 
 NEVER_S = 86_400.0
 
@@ -14,10 +14,24 @@ def kill(md, run):
     """Do what the death of a training's process and the expiry of its lease do. Its spool stays as it is."""
     lease = run._run._owner.heartbeat.lease
     run._run.abandon()
+    run._run._stop_capture()
     if run._on_end is not None:
         run._on_end()
     if lease:
         md.store.call(lambda store: store.revoke_lease(lease))
+
+
+def manual_capture():
+    """Return a context in which runs capture only what `print_output` gives them, and save only then."""
+    return mock.patch.multiple(output_capture, OUTPUT_TAP=mock.Mock(), SAVE_EVERY_S=NEVER_S)
+
+
+def print_output(run, line, *, upload):
+    """Add a line to a run's output, and save it to the spool or also to the store. Returns the name of its file."""
+    capture = run._run._capture
+    capture._write(1, line.decode())
+    capture._save(upload=upload)
+    return capture._name
 
 
 def merge_points(md, prefix):

@@ -74,6 +74,7 @@ class NativeReader:
             "state": found.state,
             "deleted": DELETED in found.custom,
             "params": _texts(md.params(found)),
+            "has_traceback": "out of memory" in md.tags(found).get("synod.traceback", ""),
             "tags": _own_tags(md.tags(found)),
             "last": {name: summary.last for name, summary in md.summaries([found])[found.id].items()},
         }

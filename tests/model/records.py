@@ -134,6 +134,7 @@ class Run:
     expired: bool = False
     """It is FAILED only because its process has died."""
     deleted: bool = False
+    has_traceback: bool = False
     owner: Attempt | None = None
     """The attempt that may write to it."""
     leased: bool = False

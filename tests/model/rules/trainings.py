@@ -106,6 +106,29 @@ def resume(world, *, via, run, work, end, **options):
         _work(world, attempt, work, end)
 
 
+@rule("synod.start_run", **JOB, offline=FLAG, end=END)
+def train_with_output(world, *, offline, end, **job):
+    """Capture a job's output. The store gets an early version of it, and a crash leaves the last one in the spool."""
+    attempt = _new_attempt(world, **job)
+    with internals.manual_capture():
+        if offline:
+            _open(world, attempt, lambda: _start_run(world, attempt, offline=True, capture_output=True))
+            attempt.mlflow_id = world.handles[attempt].ref
+        else:
+            attempts.hand_over(world.model, attempt)
+            if not _start(world, attempt, None, lambda: _start_run(world, attempt, capture_output=True)):
+                return
+        content = b""
+        for is_early in (True, False):
+            content += (line := world.model.new_content() + b"\n")
+            name = internals.print_output(world.handles[attempt].target, line, upload=is_early)
+            if not (is_early and offline):
+                attempt.unsent.append(("file", name, content, world.model.tick(), 1, None))
+            if is_early:
+                _work(world, attempt, [], None)
+        _crash(world, attempt) if end == "crash" else _finish(world, attempt, end)
+
+
 @rule("Run.flush", weight=2, attempt=OWNER, work=WORK)
 def log(world, *, attempt, work):
     _work(world, attempt, work, None)
@@ -223,7 +246,7 @@ def _log(world, attempt, action):
 def _finish(world, attempt, state, via="Run.finish"):
     model, handle = world.model, world.handles.pop(attempt)
     model.processes.remove(attempt)
-    attempt.unsent.append(("end", state))
+    attempt.unsent += [("traceback",), ("end", state)] if state == FAILED else [("end", state)]
     owns = attempts.owns_run(model, attempt)
     with accepted_if(attempt.run is None or state != COMPLETE or (owns and attempt.run.unfinished)):
         handle.complete() if via == "Run.complete" else handle.finish(ERRORS[state])
