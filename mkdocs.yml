@@ -143,6 +143,7 @@ nav:
       - internals/etcd-gateway.md
       - internals/client.md
       - internals/metadata.md
+      - internals/derived-index.md
       - internals/simulator.md
       - internals/benchmark-harness.md
   - Glossary: glossary.md

@@ -47,7 +47,7 @@ class Caller:
     """A store connection with one credential. Without one, the replicas allow either everything or nothing.
 
     If a restored cluster replaces the store's own, ``connect`` is called again and the credential is checked again.
-    Caches belong to a connection, or have the cluster's identity in their keys, so none outlives a restore.
+    Caches belong to a connection, or record the cluster's identity, so none outlives a restore.
     """
 
     def __init__(
@@ -141,6 +141,9 @@ class Caller:
             self.rights = None
             raise PermissionDenied(f"{rights.subject} may not read all keys of the metadata store, {self._prefix!r}")
         self.rights = rights
+        backend = self.metadata.backend
+        if self._has_store and backend.index is not None:
+            backend.index.lend(backend.db)
         return rights
 
     async def _read_rights(self, prefix: bytes) -> Rights:

@@ -30,6 +30,9 @@ BEHIND_REVISIONS: Final = 2000
 SMALL_ENTRIES: Final = 1000
 """While the index is so many revisions behind, a search of so few entries reads them from the store."""
 
+REVISIONS_PER_ENTRY: Final = 10
+"""So does a larger search if there are so many revisions to replay for each entry, which would take longer."""
+
 REPLAYED_REVISIONS_MAX: Final = 1_000_000
 """An index that is further behind is rebuilt."""
 
@@ -123,6 +126,11 @@ class DerivedIndex:
             self.searches -= 1
             if not (self._follow or self.searches or self._generation is None):
                 self._generation.feed.stop()
+
+    def lend(self, db: Database) -> None:
+        """Offer a connection that may read the whole store, in case the watch has lost its own."""
+        if self._follow and self._generation is not None and self._generation.feed.needs_connection:
+            self._generation.feed.start(db, db.newest_revision)
 
     async def is_behind(self, db: Database, revision: int) -> bool:
         """Return True if a large search at this revision would wait long for the index. It begins to catch up."""
@@ -221,7 +229,8 @@ class DerivedIndex:
         await self._verify(feed, db, revision)
         behind = revision - feed.position
         if behind > BEHIND_REVISIONS or not await feed.wait_for(db, revision, STALL_S):
-            if sum(await file.run(partial(sizes_of, [each.name for each in partitions]))) <= SMALL_ENTRIES:
+            size = sum(await file.run(partial(sizes_of, [each.name for each in partitions])))
+            if size <= max(SMALL_ENTRIES, behind // REVISIONS_PER_ENTRY):
                 if behind > BEHIND_REVISIONS and not self._follow:
                     raise IndexLost(f"it is {behind} revisions behind")
                 return False

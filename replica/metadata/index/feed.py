@@ -94,6 +94,16 @@ class Feed:
         """The connection of the watch, while that runs."""
         return None if self._watching is None or self._watching.done() else self._lender
 
+    @property
+    def needs_connection(self) -> bool:
+        """Whether the watch has ended for a reason that another connection may not have."""
+        return self.lender is None and not isinstance(self._error, Compacted | Unsupported)
+
+    @property
+    def _error(self) -> SynodError | None:
+        """What has ended the watch, which must not be running."""
+        return None if self._watching is None or self._watching.cancelled() else self._watching.result()
+
     def start(self, db: Database, revision: int) -> None:
         """Start the watch, unless it runs. ``revision`` is one that the store has reached."""
         if self._is_closed:
@@ -181,7 +191,7 @@ class Feed:
 
     def _restart(self, db: Database, revision: int) -> bool:
         """Replace a watch that has ended. Returns False if the replicas have no watches."""
-        error = None if self._watching is None or self._watching.cancelled() else self._watching.result()
+        error = self._error
         if isinstance(error, Compacted):
             raise IndexLost("the changes since its last update have been compacted")
         if isinstance(error, Unsupported):

@@ -22,7 +22,7 @@ T = TypeVar("T")
 LOADED_KEYS: Final = 250
 """Values that are read from the store at once."""
 
-READ_CELLS: Final = 1000
+READ_CELLS: Final = 250
 SCANNED_ENTRIES_MAX: Final = 4000
 
 BOUNDS_MAX: Final = 4

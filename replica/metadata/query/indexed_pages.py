@@ -77,6 +77,8 @@ class IndexedPageScanner:
         """Return the sort keys of the first matches among the unchanged runs, and the ids of the changed ones."""
         numbers = {each.number for each in plan.types}
         fields = [_ID, *(each.field for each in conditions_in(plan.residual)), *(field for field, _ in plan.orders)]
+        if view.revision > plan.revision and any(field.multiple and field.key == "context" for field in fields):
+            return None  # the index need not know that a context was renamed since
         aspects = {aspect for field in fields for aspect in self._projection(field).aspects}
         changed = await view.changed_after(plan.revision, aspects)
         if changed is None or len(changed) > CHANGED_MAX:

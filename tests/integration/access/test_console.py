@@ -270,7 +270,11 @@ async def test_the_shared_index_shows_nothing_to_a_credential_that_cannot_read_t
         await auth.grant_permission("carl", "read", prefix=readable)
     assert await search(carl) == (403, 0)
     await create()
+    statistics = site.ann.app.state.indexes.statistics
+    before = statistics.events
+    while statistics.events == before:  # the watch continues with ann's connection, without a search
+        await site.ann.post(API + "runs/create", json={"experiment_id": "0"})
     assert await search(ANN) == (200, 4)
     await auth.delete_user("carl")
     assert await search(carl) == (401, 0)
-    assert site.ann.app.state.indexes.statistics.bypasses == 0
+    assert statistics.bypasses == 0

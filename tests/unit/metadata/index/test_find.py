@@ -84,3 +84,20 @@ async def test_a_second_page_needs_no_scan_although_runs_have_changed(site, monk
     await site.add_run(site.ours, "later", 1.5)
     (second,) = await md.find(kind="execution", order_by="metrics.loss", limit=1, page=first.next)
     assert second.id == runs[1]
+
+
+async def test_a_second_page_has_the_former_name_of_a_context(site):
+    md = site.console().metadata
+    runs = [await site.add_run(site.ours, "run") for _ in range(6)]
+    query = {"filter": "context LIKE 'ou%'", "kind": "execution", "order_by": "created"}
+    first = await md.find(**query, limit=1)
+    await site.writer.experiments.rename(site.ours, "renamed")
+    assert [each.id for each in await md.find(**query, page=first.next)] == runs[1:]
+
+
+async def test_an_experiment_that_does_not_exist_has_no_runs(site):
+    console = site.console()
+    await site.add_run(site.ours, "run")
+    assert not (await console.metadata.find(None, "context_id = 5 AND params.name = 'run'", kind="execution")).items
+    for source in ("", "params.name = 'run'"):
+        assert await console.search.search(["5"], source) == ([], None)
