@@ -12,6 +12,7 @@ from bench.micro.micro_metadata import (
     compare,
     console_search,
     files,
+    lookups,
     many_points,
     mlflow_api,
     organisation,
@@ -33,6 +34,7 @@ COMMANDS: dict[str, ModuleType] = {
     "mlflow": mlflow_api,
     "organisation": organisation,
     "traces": traces,
+    "lookups": lookups,
     "runs": run_table,
     "files": files,
 }

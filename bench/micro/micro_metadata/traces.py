@@ -7,7 +7,7 @@ commit, and PostgreSQL has fresh statistics. All cases but the first use MLflow'
 from __future__ import annotations
 
 import argparse
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack
 from functools import partial
 from typing import Any, Final
@@ -39,6 +39,16 @@ def add_options(parser: argparse.ArgumentParser) -> None:
 
 def measure(options: argparse.Namespace) -> tuple[dict[str, Any], str, bool]:
     """Return the results, their table, and whether both servers found the same traces."""
+    cases, same = compare_servers(options, CASES)
+    return {"traces": options.traces, "cases": cases}, timing_table(f"{options.traces} traces", cases), same
+
+
+def compare_servers(
+    options: argparse.Namespace,
+    cases: Mapping[str, tuple[str, int, dict[str, Any]]],
+    fill: Callable[[str], None] = lambda _url: None,
+) -> tuple[dict[str, Any], bool]:
+    """Start both servers, ``fill`` them and store the traces. Returns the timings, and whether the answers agreed."""
     with ExitStack() as stack:
         endpoints, directory = stack.enter_context(temporary_cluster(options))
         try:
@@ -56,12 +66,13 @@ def measure(options: argparse.Namespace) -> tuple[dict[str, Any], str, bool]:
                 lambda: [*process_family(reference.pid), *servers(directory / "postgresql").values()],
             ),
         }
-        calls = {"export 100 by OTLP": ("export", 1, {"stored": options.traces}), **CASES}
+        for url, _ in sides.values():
+            fill(url)
+        calls = {"export 100 by OTLP": ("export", 1, {"stored": options.traces}), **cases}
         timings, same = run_rounds(
             options, sides, directory, cases=calls, program="traces_client.py", warmed_up=partial(_analyze, database)
         )
-    cases = {case: {side: each.summary() for side, each in both.items()} for case, both in timings.items()}
-    return {"traces": options.traces, "cases": cases}, timing_table(f"{options.traces} traces", cases), same
+    return {case: {side: each.summary() for side, each in both.items()} for case, both in timings.items()}, same
 
 
 def _analyze(database: str) -> None:

@@ -1,4 +1,4 @@
-"""The client of the ``traces`` benchmark. It runs in MLflow's environment, and imports nothing from this project.
+"""The client of ``traces`` and ``lookups``. It runs in MLflow's environment, and imports nothing from this project.
 
 Each line of its input is a request in JSON, which it answers with the times of the calls.
 """
@@ -27,7 +27,11 @@ def export_request(first: int) -> bytes:
     for number in range(first, first + BATCH_TRACES):
         rng, start_ns = random.Random(number), (1_700_000_000 + number) * 10**9
         trace_id, end_ns = rng.randbytes(16), start_ns + rng.randrange(10**10)
-        values = {"input.value": TEXT, "output.value": TEXT, "mlflow.traceTag.user": f"u{number % 50}"}
+        values = {
+            "input.value": f"question{number}x {TEXT}",
+            "output.value": TEXT,
+            "mlflow.traceTag.user": f"u{number % 50}",
+        }
         for depth in (1, 2, 3):
             span = spans.add(trace_id=trace_id, span_id=depth.to_bytes(8), name=f"step{depth}")
             span.parent_span_id = (depth - 1).to_bytes(8) if depth > 1 else b""
@@ -35,6 +39,15 @@ def export_request(first: int) -> bytes:
             for key, value in values.items():
                 span.attributes.add(key=key).value.string_value = value
     return bytes(request.SerializeToString())
+
+
+def values_of(document: Any, key: str) -> list[Any]:
+    """Return the values that a key has anywhere in a JSON document."""
+    if isinstance(document, list):
+        return [value for item in document for value in values_of(item, key)]
+    if isinstance(document, dict):
+        return [document[key]] if key in document else values_of(list(document.values()), key)
+    return []
 
 
 def main() -> None:
@@ -56,6 +69,9 @@ def main() -> None:
             exported[url] += BATCH_TRACES
             headers = {"content-type": "application/x-protobuf", "x-mlflow-experiment-id": "0"}
             return lambda: session.post(f"{url}/v1/traces", data=body, headers=headers).raise_for_status()
+        if call == "rest":
+            fields = {"params" if arguments["method"] == "GET" else "json": arguments["fields"]}
+            return lambda: session.request(arguments["method"], f"{url}/api/{arguments['route']}", **fields).json()
         client = mlflow.MlflowClient(url)
         return trace if call == "trace" else lambda: client.search_traces(locations=["0"], **arguments)
 
@@ -71,9 +87,13 @@ def main() -> None:
             found = call() or []
             times_s.append(time.perf_counter() - began)
             cpu_s += time.process_time() - began_cpu
-        names = [(each.info.trace_id, len(each.data.spans)) for each in found]
-        if request["call"] == "trace":  # the client does not raise if it fails to export
+        if request["call"] == "rest":
+            if not (names := values_of(found, request["arguments"]["compared"])):
+                raise SystemExit(f"{request['url']} found nothing: {found}")
+        elif request["call"] == "trace":  # the client does not raise if it fails to export
             names = [span.name for span in mlflow.get_trace(mlflow.get_last_active_trace_id()).data.spans]
+        else:
+            names = [(each.info.trace_id, len(each.data.spans)) for each in found]
         sys.stdout.write(json.dumps({"times_s": times_s, "cpu_s": cpu_s, "names": names}) + "\n")
         sys.stdout.flush()
 
