@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Final
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final, TypeVar
 
 import msgspec
 from starlette.requests import Request
@@ -14,10 +15,14 @@ from replica.console.pages.query_params import integer_param
 from replica.console.related import read_summaries
 from replica.console.rendering import render_page
 from replica.metadata import Artifact, Asset, AsyncMetadata, Execution, NotFound
-from replica.metadata.assets.models import ModelHead, is_registered
+from replica.metadata.assets.models import ModelHead
 from replica.metadata.assets.stages import stage_of
-from replica.metadata.model import DESCRIPTION_TAG, MODEL_STAGE_TAG, PURGED
+from replica.metadata.index import Partition, View
+from replica.metadata.model import DESCRIPTION_TAG, MODEL_STAGE_TAG
+from replica.metadata.query.indexed_models import IndexedModels
 from replica.metadata.storage.keys import EdgeCode
+
+T = TypeVar("T")
 
 PER_PAGE: Final = 50
 
@@ -44,17 +49,21 @@ async def models(request: Request) -> Response:
         return await _render_model(request, name)
     metadata: AsyncMetadata = request.state.visitor.metadata
     search, skipped = request.query_params.get("search", ""), integer_param(request, "skip", 0)
-    revision = await metadata.revision()
-    assets = [
-        each
-        for each in await metadata.assets(kind="model", at=revision)
-        if is_registered(each) and search.strip().casefold() in each.name.casefold()
-    ]
+    backend, indexed, text = metadata.backend, IndexedModels(metadata.backend), search.strip().casefold()
+
+    async def read_page(view: View) -> tuple[list[int], int, int]:
+        entries = await view.entries()
+        names = await view.values(indexed.name, entries)
+        found = sorted((name, entry.key) for name, entry in zip(names, entries, strict=True) if text in name.casefold())
+        return [identity for _, identity in found[skipped : skipped + PER_PAGE]], len(found), view.revision
+
+    ids, total, revision = await _read_index(metadata, [indexed.all], await metadata.revision(), read_page)
+    heads = await backend.models.heads(await backend.assets.read_assets(ids, revision), revision)
 
     async def row(head: ModelHead) -> tuple[Asset, str, list[ModelVersion]]:
-        return head.asset, head.tags.get(DESCRIPTION_TAG, ""), await _versions(metadata, head.asset, revision)
+        versions, _, _ = await _versions(metadata, head.asset, revision, slice(1), with_promoted=True)
+        return head.asset, head.tags.get(DESCRIPTION_TAG, ""), versions
 
-    heads = await metadata.backend.models.heads(assets[skipped : skipped + PER_PAGE], revision)
     return render_page(
         request,
         "models.html",
@@ -62,7 +71,7 @@ async def models(request: Request) -> Response:
         rows=await asyncio.gather(*map(row, heads)),
         search=search,
         skipped=skipped,
-        total=len(assets),
+        total=total,
         per_page=PER_PAGE,
         revision=revision,
     )
@@ -80,10 +89,8 @@ async def _render_model(request: Request, name: str) -> Response:
     asset = await metadata.asset(name, at=revision)
     if asset.kind != "model":
         raise NotFound(f"{name!r} is a {asset.kind}, not a model")
-    (head,), versions = await asyncio.gather(
-        metadata.backend.models.heads([asset], revision), _versions(metadata, asset, revision)
-    )
-    listed = versions[skipped : skipped + PER_PAGE]
+    listed, total, revision = await _versions(metadata, asset, revision, slice(skipped, skipped + PER_PAGE))
+    (head,) = await metadata.backend.models.heads([asset], revision)
     runs = await asyncio.gather(*(_producer(metadata, each.artifact, revision) for each in listed))
     summaries = await read_summaries(metadata, list({run.id: None for run in runs if run}), revision)
     metrics = dict.fromkeys(name for some in summaries.values() for name in some if not name.startswith(SYSTEM_METRICS))
@@ -98,7 +105,7 @@ async def _render_model(request: Request, name: str) -> Response:
         metrics=list(metrics)[:METRICS_MAX],
         more_metrics=max(0, len(metrics) - METRICS_MAX),
         skipped=skipped,
-        total=len(versions),
+        total=total,
         per_page=PER_PAGE,
         revision=revision,
     )
@@ -123,25 +130,50 @@ async def promotions(request: Request) -> Response:
     )
 
 
-async def _versions(metadata: AsyncMetadata, asset: Asset, revision: int) -> list[ModelVersion]:
-    """Return the versions that are not deleted, newest first."""
-    artifacts = [each for each in await metadata.backend.assets.versions_of(asset.id, revision) if each.state != PURGED]
-    ids = [each.id for each in artifacts]
-    tags, aliases = await asyncio.gather(
-        metadata.tags_at(ids, revision), metadata.backend.aliases.pointing_at(ids, revision)
+async def _versions(
+    metadata: AsyncMetadata, asset: Asset, revision: int, page: slice, *, with_promoted: bool = False
+) -> tuple[list[ModelVersion], int, int]:
+    """Return some of the versions that are not deleted, newest first, the number of all, and the revision.
+
+    Args:
+        with_promoted: add to the page those that have an alias or an active stage.
+    """
+    indexed = IndexedModels(metadata.backend)
+
+    async def read(view: View) -> tuple[list[int], int, int]:
+        entries = await view.entries()
+        numbers = dict(zip(entries, await view.values(indexed.version_number, entries), strict=True))
+        entries = sorted(filter(numbers.get, entries), key=numbers.__getitem__, reverse=True)
+        shown = {*entries[page], *(await view.filter(entries, indexed.promoted, bool) if with_promoted else ())}
+        return [entry.key for entry in entries if entry in shown], len(entries), view.revision
+
+    ids, total, revision = await _read_index(metadata, [indexed.versions_of(asset.id)], revision, read)
+    artifacts, tags, aliases = await asyncio.gather(
+        metadata.backend.assets.artifacts(ids, revision),
+        metadata.tags_at(ids, revision),
+        metadata.backend.aliases.pointing_at(ids, revision),
     )
     named: dict[int, dict[str, str]] = {}
     for alias, target in aliases.items():
         named.setdefault(target, {})[alias] = alias[len(asset.name) :] if alias.startswith(f"{asset.name}@") else alias
-    return [
+    versions = [
         ModelVersion(
             artifact=each,
             stage=stage_of(each, tags[each.id].get(MODEL_STAGE_TAG)),
             description=tags[each.id].get(DESCRIPTION_TAG, ""),
             aliases=named.get(each.id, {}),
         )
-        for each in reversed(artifacts)
+        for each in artifacts
     ]
+    return versions, total, revision
+
+
+async def _read_index(
+    metadata: AsyncMetadata, partitions: Sequence[Partition], revision: int, use: Callable[[View], Awaitable[T]]
+) -> T:
+    index = metadata.backend.index
+    assert index is not None
+    return await index.read(metadata.backend.db, partitions, revision, use)
 
 
 async def _producer(metadata: AsyncMetadata, version: Artifact, revision: int) -> Execution | None:

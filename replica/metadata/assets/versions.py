@@ -196,6 +196,11 @@ class AssetStore:
         assert item is not None
         return _decode_asset(item)
 
+    async def read_assets(self, ids: Iterable[int], revision: int) -> list[Asset]:
+        """Return those of the assets that exist."""
+        items = await self._db.fetch_all([self._keys.asset(each) for each in ids], revision)
+        return [_decode_asset(item) for item in items if item is not None]
+
     async def _asset_id(self, name: str, at: int | None) -> tuple[int, int]:
         """Return the id of an asset and the revision of the read. Raises `NotFound`."""
         (item,), revision = await self._db.snapshot([self._keys.asset_name(name)], at)

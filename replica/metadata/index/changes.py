@@ -83,11 +83,16 @@ class ChangeParser:
             key = event.item.key
             try:
                 if (aspect := self._aspects.get(family := key[:width])) is not None:
-                    owner: Key = leading_id(family, key)
-                    if not 0 <= owner < 1 << 63:
-                        continue
+                    owner: Key = _checked(leading_id(family, key))
                 elif key.startswith(keys.traces):
                     family, aspect, owner = keys.traces, Aspect.OBJECT.value, key[len(keys.traces) :].hex()
+                elif family == keys.names:
+                    aspect, owner = Aspect.OBJECT.value, key.hex()
+                elif family == keys.versions and event.item.value:
+                    changes.candidates[_checked(int(event.item.value)), topics.of_versions(leading_id(family, key))] = (
+                        revision
+                    )
+                    continue
                 else:
                     continue
                 changes.aspects[owner, aspect] = revision
@@ -107,3 +112,9 @@ class ChangeParser:
         if family == keys.edges and keys.edge_code(key) == EdgeCode.CONTEXTS:
             return topics.MEMBERSHIPS, topics.of_context(trailing_id(key))
         return (topics.of_traces(leading_id(family, key)),) if family == keys.traces else ()
+
+
+def _checked(identity: int) -> int:
+    if not 0 <= identity < 1 << 63:
+        raise ValueError("it is not an id")
+    return identity

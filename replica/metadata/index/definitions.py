@@ -11,7 +11,7 @@ from typing import Any, NamedTuple, TypeAlias
 import msgspec
 
 Key: TypeAlias = Any
-"""The id of an object or an asset, or the pointer of a trace in hexadecimal."""
+"""The id of an object or an asset, or in hexadecimal the pointer of a trace or the key of an object's name."""
 
 
 class Aspect(enum.IntEnum):

@@ -24,6 +24,11 @@ def of_context(identity: int) -> str:
     return f"context:{identity}"
 
 
+def of_versions(asset: int) -> str:
+    """An object became a numbered version of this asset."""
+    return f"versions:{asset}"
+
+
 def of_traces(experiment: int) -> str:
     """A trace of this experiment was created or deleted."""
     return f"traces:{experiment}"

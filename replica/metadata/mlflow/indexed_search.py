@@ -5,16 +5,20 @@ SQLite narrows the candidates and orders them roughly. The evaluator of filters 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Sequence
 from contextlib import aclosing
 from operator import itemgetter
-from typing import Any
+from typing import Any, Final
 
+from replica.metadata.batching import batched
 from replica.metadata.index import Entry, Projection, View
+from replica.metadata.index.scans import FEW_ENTRIES
 from replica.metadata.mlflow.paging import SortKey, decode_token, position_after, sort_items, token_after
 from replica.metadata.query.evaluator import compile_condition
 from replica.metadata.query.indexed_runs import rank_ranges
 from replica.metadata.query.syntax import Condition
+
+RESIDUAL_ENTRIES_MIN: Final = 100
 
 
 async def search_page(
@@ -23,12 +27,17 @@ async def search_page(
     orders: Sequence[tuple[Projection, bool]],
     count: int,
     token: str | None,
+    *,
+    among: Collection[Entry] | None = None,
+    residual: Callable[[Sequence[Entry]], Awaitable[Sequence[Entry]]] | None = None,
 ) -> tuple[list[Entry], str | None]:
     """Return the first ``count`` matches after a page token, and the next token. Raises `MlflowError`.
 
     Args:
         conditions: each with the projection that it tests. A list satisfies one if any element does.
         orders: projections, and whether each is descending. Together they must identify an entry.
+        among: entries that include every match.
+        residual: a further filter, which keeps the order. It sees the candidates only until the page is full.
     """
     keys: list[SortKey[tuple[Any, ...]]] = [(itemgetter(at), descending) for at, (_, descending) in enumerate(orders)]
     batches = view.scan(
@@ -38,6 +47,8 @@ async def search_page(
         bounds=[(projection, ranges) for projection, each in conditions if (ranges := rank_ranges(each))],
         count=count + count // 8 + 2,
     )
+    if among is not None:
+        batches = _restrict(batches, set(among))
     page: list[tuple[Any, ...]] = []
     async with aclosing(batches):
         async for batch in batches:
@@ -46,10 +57,22 @@ async def search_page(
                 entries = await view.filter(entries, projection, _test_of(condition))
             columns = [await view.values(projection, entries) for projection, _ in orders]
             rows = sort_items(list(zip(*columns, entries, strict=True)), keys)
-            page += rows[position_after(rows, keys, token) :]
-            if len(page) > count:
-                return [row[-1] for row in page[:count]], token_after(page[count - 1], keys)
+            for some in batched(rows[position_after(rows, keys, token) :], max(count + 1, RESIDUAL_ENTRIES_MIN)):
+                by_entry = {row[-1]: row for row in some}
+                page += some if residual is None else map(by_entry.__getitem__, await residual(list(by_entry)))
+                if len(page) > count:
+                    return [row[-1] for row in page[:count]], token_after(page[count - 1], keys)
     return [row[-1] for row in page], None
+
+
+async def _restrict(batches: AsyncGenerator[list[Entry], None], among: set[Entry]) -> AsyncGenerator[list[Entry], None]:
+    """Yield the batches without the other entries, or few entries as one batch."""
+    async with aclosing(batches):
+        if len(among) < FEW_ENTRIES:
+            yield list(among)
+        else:
+            async for batch in batches:
+                yield [each for each in batch if each in among]
 
 
 def _test_of(condition: Condition) -> Callable[[Any], bool | None]:

@@ -28,3 +28,9 @@ def compile_like(pattern: str, *, ignore_case: bool = False) -> re.Pattern[str]:
 def literal_prefix(pattern: str) -> str:
     """Return a prefix that all matches of a pattern share."""
     return re.split(r"[%_\\]", pattern, maxsplit=1)[0]
+
+
+def literal_parts(pattern: str) -> list[str]:
+    """Return texts that all matches of a pattern contain."""
+    parts = re.findall(r"(?:\\.|[^%_])+", pattern, re.DOTALL)
+    return [re.sub(r"\\(.)", r"\1", part, flags=re.DOTALL) for part in parts]

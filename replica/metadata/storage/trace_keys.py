@@ -25,6 +25,11 @@ def pointer_to(experiment: int, place: bytes) -> bytes:
     return hexadecimal(experiment) + place
 
 
+def parse_pointer(pointer: bytes) -> tuple[int, int, str]:
+    """Return the experiment, the start time and the id of a trace."""
+    return int(pointer[:16], 16), TIME_MS_MAX + 1 - int(pointer[16:32], 16), pointer[32:].decode()
+
+
 class TraceKeys:
     """The keys of the records of traces, and of their indexes."""
 

@@ -131,12 +131,15 @@ class TraceFiles:
             for file in self.stored(self.batch_path(batch)):
                 file.remove([""], lambda: None)
 
-    def read_uploaded_spans(self, record: TraceRecord) -> list[Span]:
-        """Return the spans that a client has uploaded as a file, if any."""
-        with suppress(NoData, ValueError, RecursionError):  # MLflow 2 has another format, which its client reads
+    def read_uploaded_spans(self, record: TraceRecord) -> list[Span] | None:
+        """Return the spans that a client has uploaded as a file, or None if there is no such file."""
+        try:
             content = self.read(f"{self.upload_directory(record)}/{UPLOADED_SPANS}")
             return msgspec.json.decode(content, type=_UploadedSpans).spans
-        return []
+        except NoData:
+            return None
+        except (ValueError, RecursionError):  # MLflow 2 has another format, which its client reads
+            return []
 
     def list_uploads(self, record: TraceRecord) -> list[str]:
         """Return the names of the files that clients have uploaded for a trace."""

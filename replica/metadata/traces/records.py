@@ -125,7 +125,7 @@ class TraceTable:
         if not trace_ids:
             return [], await self._db.at(at)
         pointers, revision = await self._db.snapshot([self.keys.id(each) for each in dict.fromkeys(trace_ids)], at)
-        return await self._fetch([item.value for item in pointers if item is not None], revision), revision
+        return await self.fetch([item.value for item in pointers if item is not None], revision), revision
 
     async def pages(self, revision: int, experiment: int | None = None) -> AsyncIterator[list[TraceRecord]]:
         """Yield the records of one experiment or of all, each experiment's newest first."""
@@ -149,7 +149,7 @@ class TraceTable:
         first, last = (self.keys.entry(experiment, bound, having) for bound in bounds)
         async for items in self._db.scan(first, last, revision, reverse=reverse, page=page):
             if having:
-                yield await self._fetch([self.keys.pointer(item.key) for item in items], revision)
+                yield await self.fetch([self.keys.pointer(item.key) for item in items], revision)
             else:
                 yield [decode_record(item) for item in items]
 
@@ -160,8 +160,9 @@ class TraceTable:
         prefix = self.keys.durations_of(experiment)
         begin = prefix if first is None else self.keys.duration_entry(experiment, *first)
         async for items in self._db.scan(begin, prefix_end(prefix), revision, page=page):
-            yield await self._fetch([self.keys.pointer(item.key) for item in items], revision)
+            yield await self.fetch([self.keys.pointer(item.key) for item in items], revision)
 
-    async def _fetch(self, pointers: Sequence[bytes], revision: int) -> list[TraceRecord]:
+    async def fetch(self, pointers: Sequence[bytes], revision: int) -> list[TraceRecord]:
+        """Return the records that exist."""
         items = await self._db.fetch_all([self.keys.record(pointer) for pointer in pointers], revision)
         return [decode_record(item) for item in items if item is not None]

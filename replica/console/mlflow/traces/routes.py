@@ -18,9 +18,9 @@ from replica.metadata.mlflow.entities import Pair
 from replica.metadata.mlflow.errors import invalid, not_found
 from replica.metadata.mlflow.store import MlflowStore
 from replica.metadata.mlflow.traces import assessments
+from replica.metadata.mlflow.traces.conventions import expected_spans
 from replica.metadata.mlflow.traces.logger import missing_trace, storable_tags
 from replica.metadata.mlflow.traces.metrics import MetricQuery, correlate, query_metrics
-from replica.metadata.mlflow.traces.search import expected_spans
 from replica.metadata.space.reports import Deletion
 from replica.metadata.space.traces import TraceDeleter
 from replica.metadata.storage.trace_keys import TIME_MS_MAX

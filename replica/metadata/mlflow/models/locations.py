@@ -45,25 +45,25 @@ class Locations:
     """The URIs of one artifact root, which is a directory or an fsspec URL."""
 
     def __init__(self, root: str) -> None:
-        self._root = absolute_uri(root, directory=True)
-        self._local = local_path(self._root)
+        self.root = absolute_uri(root, directory=True)
+        self._local = local_path(self.root)
 
     def to_native(self, uri: str) -> str:
         """Return the real location of a directory, or an empty string if only MLflow's client can resolve it."""
-        if has_relative_part(uri) or ("::" in uri and is_chained(self._root)):
+        if has_relative_part(uri) or ("::" in uri and is_chained(self.root)):
             return ""
         if (path := proxied_path(uri)) is not None:
-            return f"{self._root}{path if self._local is None else quote(path)}/" if path else ""
+            return f"{self.root}{path if self._local is None else quote(path)}/" if path else ""
         if uri.startswith(("/", "file:/", *OBJECT_STORES)):
             return (f"file://{quote(uri)}" if uri.startswith("/") else uri).rstrip("/") + "/"
         return ""
 
     def to_mlflow(self, uri: str) -> str:
         """Return the URI from which MLflow's client downloads a native model, which it expects to be a directory."""
-        if not uri.startswith(self._root):
+        if not uri.startswith(self.root):
             return uri
         # A logged file is alone in its directory.
-        path = uri.removeprefix(self._root).rpartition("/")[0]
+        path = uri.removeprefix(self.root).rpartition("/")[0]
         return proxied_uri(unquote(path) if self._local else path) if path else uri
 
     def escapes(self, uri: str) -> bool:

@@ -11,6 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from replica.metadata.backend import Backend
+from replica.metadata.batching import map_concurrently
 from replica.metadata.errors import NotFound, WrongState
 from replica.metadata.identifiers import MODEL_PREFIX, mlflow_experiment_id
 from replica.metadata.lifecycle.experiments import experiments_among, read_experiments
@@ -42,6 +43,9 @@ from replica.metadata.storage.keys import EdgeCode, trailing_id
 from replica.metadata.storage.transaction import TransactionBuilder
 
 NAME_CHARACTERS_MAX: Final = 500
+
+DESCRIBED_AT_ONCE: Final = 16
+"""Models whose points are read concurrently."""
 
 _NOT_IN_NAMES: Final = "/:.%\"'"
 
@@ -148,45 +152,41 @@ class LoggedModelStore:
     async def describe(self, models: Sequence[Artifact], revision: int) -> list[LoggedModel]:
         """Return MLflow's view of logged models."""
         ids = [each.id for each in models]
-        tags, params, edges = await asyncio.gather(
+        tags, params, experiment_ids, metrics = await asyncio.gather(
             self._backend.tags.tags_at(ids, revision),
             read_params(self._db, ids, revision),
-            self._db.fetch_prefixes(
-                [self._db.keys.edges_of(identity, EdgeCode.CONTEXTS) for identity in ids], revision
-            ),
+            self.experiment_ids(ids, revision),
+            map_concurrently(partial(self._read_metrics, revision=revision), models, DESCRIBED_AT_ONCE),
         )
-        contexts = {each: [trailing_id(item.key) for item in items] for each, items in zip(ids, edges, strict=True)}
-        experiments = await experiments_among(
-            self._backend, [other for each in contexts.values() for other in each], revision
-        )
-        experiment_ids = {
-            each: next((mlflow_experiment_id(experiments[other]) for other in others if other in experiments), "0")
-            for each, others in contexts.items()
-        }
         return [
             LoggedModel(
-                mapping.to_logged_info(each, tags[each.id], experiment_ids[each.id]),
-                LoggedModelData(
-                    [Pair(key, str(value)) for key, value in params[each.id].items()],
-                    await self.metrics(each, revision),
-                ),
+                mapping.to_logged_info(each, tags[each.id], experiment_id),
+                LoggedModelData([Pair(key, str(value)) for key, value in params[each.id].items()], points),
             )
-            for each in models
+            for each, experiment_id, points in zip(models, experiment_ids, metrics, strict=True)
         ]
 
-    async def metrics(self, model: Artifact, revision: int, keys: set[str] | None = None) -> list[Metric]:
-        """Return the points of a model's metrics: of all, or of those with the given keys."""
+    async def experiment_ids(self, ids: Sequence[int], revision: int) -> list[str]:
+        """Return MLflow's id of the experiment of each model."""
+        edges = await self._db.fetch_prefixes(
+            [self._db.keys.edges_of(each, EdgeCode.CONTEXTS) for each in ids], revision
+        )
+        contexts = [[trailing_id(item.key) for item in items] for items in edges]
+        experiments = await experiments_among(self._backend, [each for own in contexts for each in own], revision)
+        return [
+            next((mlflow_experiment_id(experiments[each]) for each in own if each in experiments), "0")
+            for own in contexts
+        ]
+
+    async def _read_metrics(self, model: Artifact, revision: int) -> list[Metric]:
         info = mapping.to_logged_info(model, {})
         found: list[Metric] = []
         for name in await self._backend.points.metric_names(model, at=revision):
             key, run_id, dataset, digest = mapping.parse_series_name(name, info.source_run_id or None)
-            if keys is None or key in keys:
-                found += [
-                    Metric(
-                        key, json_number(each.value), each.time_ms, each.step, info.model_id, dataset, digest, run_id
-                    )
-                    async for each in self._backend.points.metric(model, name, at=revision)
-                ]
+            found += [
+                Metric(key, json_number(each.value), each.time_ms, each.step, info.model_id, dataset, digest, run_id)
+                async for each in self._backend.points.metric(model, name, at=revision)
+            ]
         return found
 
     async def finalize(self, model_id: str, status: ModelStatus) -> LoggedModel:

@@ -9,6 +9,7 @@ from replica.metadata.assets.models import ModelHead
 from replica.metadata.assets.references import LATEST
 from replica.metadata.assets.stages import STAGES, VersionStage
 from replica.metadata.backend import Backend
+from replica.metadata.batching import map_concurrently
 from replica.metadata.mlflow.errors import invalid, not_found
 from replica.metadata.mlflow.models import mapping
 from replica.metadata.mlflow.models.entities import Alias, ModelVersion, RegisteredModel
@@ -24,7 +25,7 @@ class RegistryReader:
 
     def __init__(self, backend: Backend, locations: Locations) -> None:
         self._backend, self._db, self._keys = backend, backend.db, backend.keys
-        self._locations = locations
+        self.locations = locations
         self._models, self._assets = backend.models, backend.assets
 
     async def model(self, name: str, at: int | None = None) -> RegisteredModel:
@@ -76,7 +77,7 @@ class RegistryReader:
             # The client would ask the run for its directory. It may have been deleted, and another may have its id.
             run = await self._db.get_key(self._keys.external(uri.split("/")[1]), revision)
             if run is None or not await self.is_output(version, int(run.value), revision):
-                return self._locations.to_mlflow(version.uri)
+                return self.locations.to_mlflow(version.uri)
         return uri
 
     async def is_output(self, version: Artifact, run: int, revision: int) -> bool:
@@ -125,8 +126,10 @@ class RegistryReader:
     async def describe_versions(self, versions: Sequence[tuple[str, Artifact]], revision: int) -> list[ModelVersion]:
         """Return MLflow's view of versions, given with their models' names. As in its lists, aliases are omitted."""
         tags = await self._backend.tags.tags_at([each.id for _, each in versions], revision)
+        details = await map_concurrently(lambda named: self.details(named[1], revision), versions)
         return [
-            mapping.to_version(name, each, await self.details(each, revision), tags[each.id]) for name, each in versions
+            mapping.to_version(name, each, own, tags[each.id])
+            for (name, each), own in zip(versions, details, strict=True)
         ]
 
     async def details(self, version: Artifact, revision: int) -> VersionDetails:
@@ -134,7 +137,7 @@ class RegistryReader:
         if (stored := mapping.details_of(version, VersionDetails)) is not None:
             return stored
         runs = await self._backend.reader.neighbours(version, EdgeCode.PRODUCERS, revision, Execution)
-        return VersionDetails(source=self._locations.to_mlflow(version.uri), run_id=runs[0].mlflow_id if runs else None)
+        return VersionDetails(source=self.locations.to_mlflow(version.uri), run_id=runs[0].mlflow_id if runs else None)
 
     async def _latest(
         self, stages: Mapping[int, VersionStage], wanted: Collection[str], revision: int

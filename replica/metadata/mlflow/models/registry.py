@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from replica.metadata.index import DerivedIndex
 from replica.metadata.mlflow.experiments import ExperimentStore
 from replica.metadata.mlflow.models.locations import Locations
 from replica.metadata.mlflow.models.logged import LoggedModelStore
@@ -25,11 +26,13 @@ class ModelRegistry:
         experiments: ExperimentStore,
         runs: RunStore,
         logged: LoggedModelStore,
+        *,
+        index: DerivedIndex,
     ) -> None:
         backend = metadata.backend
         self.reader = RegistryReader(backend, locations)
-        self.search = RegistrySearch(backend, self.reader)
+        self.search = RegistrySearch(backend, self.reader, index)
         self.models = RegisteredModelStore(metadata, self.reader)
         sources = SourceResolver(locations, runs, logged, self.reader)
         self.versions = ModelVersionStore(backend, self.reader, self.models, sources=sources, runs=runs, logged=logged)
-        self.logged_search = LoggedModelSearch(backend, experiments, logged)
+        self.logged_search = LoggedModelSearch(backend, experiments, logged, index)

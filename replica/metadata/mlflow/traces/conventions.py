@@ -11,7 +11,18 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, TypeGuard
 
-from replica.metadata.traces.model import COST, FINALIZED, SESSION, TOKEN_USAGE, USER, Span, TraceInfo, parse_json
+from replica.metadata.traces.model import (
+    COST,
+    FINALIZED,
+    SESSION,
+    SIZE_STATS,
+    TOKEN_USAGE,
+    USER,
+    Span,
+    TraceInfo,
+    TraceRecord,
+    parse_json,
+)
 
 PREVIEW_CHARACTERS_MAX: Final = 1000
 
@@ -92,6 +103,14 @@ def span_field(span: Span, key: str) -> str:
     if key == "type":
         return to_text(span.attribute(TYPE) or "UNKNOWN")
     return span.name if key == "name" else span.status.code.removeprefix("STATUS_CODE_")
+
+
+def expected_spans(record: TraceRecord) -> int:
+    """Return the number of spans that a complete trace has at least."""
+    match parse_json(record.info.metadata.get(SIZE_STATS)):
+        case {"num_spans": int(count)}:
+            return max(count, 1)
+    return 1
 
 
 def translate(span: Span) -> None:

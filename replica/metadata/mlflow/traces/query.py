@@ -1,29 +1,35 @@
-"""MLflow's filters and orders of traces, compiled to tests, a range of start times and an index term. No I/O."""
+"""MLflow's filters and orders of traces, compiled to checks, a range of start times and an index term. No I/O."""
 
 from __future__ import annotations
 
 import json
 import math
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final
+from functools import partial
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from replica.metadata.mlflow.errors import MlflowError, invalid
 from replica.metadata.mlflow.filters import ATTRIBUTE, TEXT, Grammar, parse_order_by
-from replica.metadata.mlflow.traces.conventions import is_number, span_field, to_text
+from replica.metadata.mlflow.traces.conventions import is_number, to_text
 from replica.metadata.query.evaluator import compile_condition
 from replica.metadata.query.syntax import LISTS, NULLS, NUMERIC, Condition, Field, Order
-from replica.metadata.storage.trace_keys import TIME_MS_MAX
+from replica.metadata.storage.trace_keys import TIME_MS_MAX, position
 from replica.metadata.traces.model import NAME_TAG, SESSION, SOURCE_RUN, Assessment, Span, TraceInfo, parse_json
 from replica.metadata.traces.records import is_indexed, term
 
 TIME: Final = Field(ATTRIBUTE, "timestamp_ms")
 ID: Final = Field(ATTRIBUTE, "request_id")
+EXPERIMENT_ID: Final = Field(ATTRIBUTE, "experiment_id")
 DEFAULT_ORDER: Final = [Order(TIME, descending=True), Order(ID)]
 LONGEST_FIRST: Final = [Order(Field(ATTRIBUTE, "execution_time_ms"), descending=True), *DEFAULT_ORDER]
 
+SPAN_LABELS: Final = ("name", "type", "status")
+"""The fields of a span that can be tested without its content."""
+
 _RUN: Final = Field(ATTRIBUTE, "run_id")
+_RUNS: Final = Field("runs", "")
 _PROMPT: Final = Field(ATTRIBUTE, "prompt")
 _STATUS: Final = Field(ATTRIBUTE, "status")
 _NAME: Final = Field("tag", NAME_TAG)
@@ -77,11 +83,41 @@ def parse_orders(clauses: Sequence[str]) -> list[Order]:
 
 
 def getter(field: Field) -> Callable[[TraceInfo], Any]:
-    """Return the function that reads an attribute, a tag or metadata."""
+    """Return the function that reads the field of an order or of a `Check`."""
     entity, key = field.entity, field.key
+    if field == _PROMPT:
+        return lambda info: _unwrap(info.prompts)
+    if field == _RUNS:
+        return lambda info: _unwrap([each for each in (*info.runs, info.metadata.get(SOURCE_RUN)) if each is not None])
+    if entity == "issue":
+        return lambda info: _unwrap([each.name for each in info.assessments if each.kind == "issue"])
+    if entity in {"feedback", "expectation"}:  # as JSON, which alone holds any value
+        return lambda info: json.dumps([info.metadata.get(SESSION, ""), _assessed_values(info.assessments, field)])
     if entity == ATTRIBUTE:
         return _ATTRIBUTES[key]
     return (lambda info: info.tags.get(key)) if entity == "tag" else (lambda info: info.metadata.get(key))
+
+
+def span_content(span: Span) -> str:
+    """Return the text that ``span.content`` tests, from which the span can be decoded."""
+    return json.dumps(msgspec.to_builtins(span), ensure_ascii=False)
+
+
+def span_value(content: str, field: Field) -> str | None:
+    """Return a field other than `SPAN_LABELS`, given a `span_content`."""
+    if field.key == "content":
+        return content
+    name, span = field.key.removeprefix("attributes.").strip("`"), msgspec.json.decode(content, type=Span)
+    return to_text(span.attribute(name)) if name in span.attributes else None
+
+
+class Check(NamedTuple):
+    """The test of one field's value."""
+
+    field: Field
+    test: Callable[[Any], bool | None]
+    condition: Condition | None = None
+    """What the test evaluates, if the evaluator of filters can."""
 
 
 class TraceFilter:
@@ -92,48 +128,47 @@ class TraceFilter:
         self.ids: list[str] | None = None
         self.term = b""
         """Every match has a start time in that range, one of those ids, and this term."""
-        self.span_tests: list[Callable[[Span], bool | None]] = []
+        self.checks: list[Check] = []
+        self.span_checks: list[Check] = []
         """One span must pass them all."""
         self.session_assessments: dict[str, list[Assessment]] | None = None
         """Assessments that count for all traces of a session. The caller fills it, unless it is None."""
-        self._tests: list[Callable[[TraceInfo], bool | None]] = []
         for condition in conditions:
             canonical = condition._replace(field=_canonical(condition.field))
             if canonical.field.entity == "span":
-                self.span_tests.append(_span_test(canonical))
+                self.span_checks.append(_span_check(canonical))
             else:
-                self._tests.append(self._summary_test(canonical))
+                self.checks.append(self._summary_check(canonical))
                 self._narrow(canonical)
+        self._tests = [(getter(each.field), each.test) for each in self.checks]
+
+    @property
+    def positions(self) -> tuple[bytes, bytes]:
+        """The range of the positions of all matches."""
+        return position(self.latest_ms), position(self.earliest_ms - 1)
 
     def matches(self, info: TraceInfo) -> bool:
         """Return True if a summary passes all conditions but those on spans."""
-        return all(test(info) for test in self._tests)
+        return all(test(read(info)) for read, test in self._tests)
 
-    def matches_span(self, span: Span) -> bool:
-        """Return True if a span passes all conditions on spans."""
-        return all(test(span) for test in self.span_tests)
-
-    def _summary_test(self, condition: Condition) -> Callable[[TraceInfo], bool | None]:
+    def _summary_check(self, condition: Condition) -> Check:
         field, operator, value, _ = condition
-        if field == _PROMPT:
-            if operator != "=" or value.count("/") != 1:
-                raise invalid("A filter by prompt has the form prompt = 'NAME/VERSION'.")
-            return lambda info: value in info.prompts
-        if field == _RUN and operator == "=":
-            return lambda info: value in info.runs or value == info.metadata.get(SOURCE_RUN)
-        if field.entity == "issue":
-            return lambda info: any((each.kind, each.name) == ("issue", value) for each in info.assessments)
+        if field == _PROMPT and (operator != "=" or value.count("/") != 1):
+            raise invalid("A filter by prompt has the form prompt = 'NAME/VERSION'.")
         if field.entity in {"feedback", "expectation"}:
             self.session_assessments = {}
-            test = _value_test(condition)
-            return lambda info: any(map(test, self._assessed_values(info, field))) != (operator == "IS NULL")
-        test, read = _compile(condition), getter(field)
-        return lambda info: test(read(info))
+            return Check(field, partial(self._test_assessments, condition, _value_test(condition)))
+        test = _compile(condition)
+        return Check(
+            _RUNS if (field, operator) == (_RUN, "=") else field,
+            lambda found: any(map(test, found)) if isinstance(found, list) else test(found),
+            None if operator == "RLIKE" else condition,
+        )
 
-    def _assessed_values(self, info: TraceInfo, field: Field) -> list[Any]:
-        shared = (self.session_assessments or {}).get(info.metadata.get(SESSION, ""), [])
-        valid = [each for each in info.assessments + shared if each.valid]
-        return [each.value for each in valid if each.kind == field.entity and each.name == field.key]
+    def _test_assessments(self, condition: Condition, test: Callable[[Any], bool | None], encoded: str) -> bool:
+        session, values = json.loads(encoded)
+        values += _assessed_values((self.session_assessments or {}).get(session, []), condition.field)
+        return any(map(test, values)) != (condition.operator == "IS NULL")
 
     def _narrow(self, condition: Condition) -> None:
         field, operator, value, _ = condition
@@ -191,13 +226,17 @@ def _value_test(condition: Condition) -> Callable[[Any], bool | None]:
     return lambda value: test(to_text(value))
 
 
-def _span_test(condition: Condition) -> Callable[[Span], bool | None]:
-    key, test = condition.field.key, _compile(condition)
-    if key in {"name", "type", "status"}:
-        return lambda span: test(span_field(span, key))
-    if key == "content":
-        return lambda span: test(json.dumps(msgspec.to_builtins(span), ensure_ascii=False))
-    if not key.startswith("attributes."):
+def _span_check(condition: Condition) -> Check:
+    key = condition.field.key
+    if key not in {*SPAN_LABELS, "content"} and not key.startswith("attributes."):
         raise invalid(f"Cannot filter by span.{key[:80]}; available: name, type, status, content, attributes.KEY.")
-    name = key.removeprefix("attributes.").strip("`")
-    return lambda span: name in span.attributes and test(to_text(span.attribute(name)))
+    return Check(condition.field, _compile(condition), None if condition.operator == "RLIKE" else condition)
+
+
+def _assessed_values(assessments: Sequence[Assessment], field: Field) -> list[Any]:
+    return [each.value for each in assessments if each.valid and (each.kind, each.name) == (field.entity, field.key)]
+
+
+def _unwrap(values: list[str]) -> list[str] | str | None:
+    """Return None or a single value in place of its list, because an index cannot narrow by lists."""
+    return values if len(values) > 1 else next(iter(values), None)
