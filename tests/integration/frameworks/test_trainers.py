@@ -119,9 +119,7 @@ def scheduler(node, framework):
 
 @pytest.mark.parametrize(
     ("framework", "key"),
-    [
-        ("lightning", None),
-        ("transformers", "job-7")],
+    [("lightning", None), ("transformers", "job-7")],
 )
 def test_a_job_that_is_killed_and_requeued_ends_as_one_run(scheduler, node, cluster, framework, key):
     """A checkpoint is saved after every third of twelve steps. Without a key, only it names the run."""

@@ -10,6 +10,12 @@ from replica.console import Settings, create_app
 from replica.metadata import AsyncMetadata
 
 
+@pytest.fixture(autouse=True)
+def no_index_upkeep(monkeypatch):
+    """The index would reload values at any time, and a meter would count that for the request of the moment."""
+    monkeypatch.setattr("replica.metadata.index.engine.UPKEEP_INTERVAL_S", 3600)
+
+
 @pytest.fixture
 async def console(request):
     """``get`` and ``post`` as a browser would, and ``md``, the store that the pages show."""
