@@ -204,6 +204,7 @@ PEERS = {
             *(f"python={sys.version_info.major}.{sys.version_info.minor}", "pytorch-cpu==2.13.0", "torchvision"),
             *("transformers==5.27.1", "timm==1.0.32", "onnx==1.24.0", "onnxruntime==1.32.0"),
             *("lightning==2.6.6", "accelerate==1.16.0"),
+            *("tensorboard==2.22.0", "tensorboardX==2.6.5"),
         ),
     ),
     # Not pinned: a distribution withdraws each build of its browser with the next security update.

@@ -32,6 +32,7 @@ from replica.console.artifacts.tree import RunTrees
 from replica.console.callers import CallerPool, Connect
 from replica.console.curves import CurveCache
 from replica.console.disconnects import DisconnectMiddleware
+from replica.console.figure_frame import figure_frame
 from replica.console.forms import local_path, referring_path
 from replica.console.metrics import ConsoleMetrics
 from replica.console.middleware import SAFE_METHODS, BasePathMiddleware, SecurityMiddleware
@@ -48,6 +49,7 @@ from replica.console.pages import (
     export,
     files,
     lineage,
+    media,
     models,
     objects,
     tables,
@@ -73,12 +75,17 @@ ROUTES: Final[tuple[tuple[str, Handler], ...]] = (
     ("/runs/{id:int}/logs", files.show_logs),
     ("/compare", compare.compare),
     ("/curves.json", curve_data.curves),
+    ("/metric-names.json", curve_data.metric_names),
     ("/means.json", curve_data.mean_curves),
     ("/artifacts", tables.artifacts),
     ("/artifacts/{id:int}", objects.show),
     ("/artifacts/{id:int}/files", files.browse),
     ("/artifacts/{id:int}/data", data.show),
     ("/files/{id:int}", files.download),
+    ("/files/{id:int}/table.json", media.table),
+    ("/files/{id:int}/figure.json", media.figure),
+    ("/media.json", media.index),
+    ("/histograms.json", media.histograms),
     ("/experiments", tables.experiments),
     ("/experiments/{id:int}", objects.show),
     *((f"/{table}.csv", export.export) for table in PLURALS.values()),
@@ -145,6 +152,7 @@ def create_app(settings: Settings, *, connect: Connect = connect_async) -> Starl
         Route("/change/{id:int}/{what}", _with_visitor(actions.apply_action), methods=["POST"]),
         Route("/change/runs/{what}", _with_visitor(run_actions.change_runs), methods=["POST"]),
         Route("/plotly.js", plotly_script),
+        Route("/figure-frame", figure_frame),
         Mount("/static", StaticFiles(directory=HERE / "static")),
     ]
     if ui is not None:

@@ -1,8 +1,8 @@
 """The model of trainings: how an attempt starts, and what its records do to the run, on time or late.
 
 A record is one of ``("point", name, step, value)``, ``("param", name, value)``, ``("tag", name, value)``,
-``("file", name, content, time, keep, pattern)``, ``("model", name, content, time, keep, alias)`` and
-``("end", state)``, which for a failure follows ``("traceback",)``.
+``("file", name, content, time, keep, pattern)``, ``("model", name, content, time, keep, alias)``,
+``("media", name, content, time, step)`` and ``("end", state)``, which for a failure follows ``("traceback",)``.
 """
 
 import math
@@ -31,10 +31,10 @@ def start(model, attempt, run=None, *, leased):
         run.attempts.append(attempt)
     if attempt.step is not None:
         run.points = [point for point in run.points if point[1] < attempt.step]
+        run.files = [file for file in run.files if file.step is None or file.step < attempt.step]
     attempt.run = run
-    attempt.next_step = (
-        max((step + 1 for _, step, _ in run.points), default=0) if attempt.step is None else attempt.step
-    )
+    steps = [step for _, step, _ in run.points] + [file.step for file in run.files if file.step is not None]
+    attempt.next_step = max(steps, default=-1) + 1 if attempt.step is None else attempt.step
     run.state, run.expired, run.owner, run.leased = RUNNING, False, attempt, leased
     run.has_traceback = False
     run.revive()
@@ -92,6 +92,8 @@ def _apply(model, attempt, record):
             run.files.append(File(name, content, (attempt.started, time)))
             if keep:
                 model.prune_files(run, keep, pattern or name)
+        case ("media", name, content, time, step):
+            run.files.append(File(name, content, (attempt.started, time), step=step))
         case ("model", name, content, time, keep, alias):
             version = model.add_version(name, content, run, order=(attempt.started, time))
             if alias:
@@ -126,6 +128,8 @@ def _backfill(model, attempt):
                     return False  # the next attempt continued after the last stored step
                 if step < end_step and (name, step) not in stored_steps:
                     _apply(model, attempt, record)
+            case ("media", *_, step) as record if step < end_step:
+                _apply(model, attempt, record)
             case ("param" | "tag" as kind, name, _) as record if name not in taken[kind]:
                 _apply(model, attempt, record)
             case ("file" | "model", name, content, time, _, _) if name in outputs:

@@ -6,6 +6,7 @@ from unittest import mock
 import replica.client
 from replica.metadata.backend import Backend
 from replica.metadata.tracking import connections, output_capture, owner
+from replica.metadata.tracking.file_queue import FileQueue
 
 NEVER_S = 86_400.0
 
@@ -32,6 +33,19 @@ def print_output(run, line, *, upload):
     capture._write(1, line.decode())
     capture._save(upload=upload)
     return capture._name
+
+
+@contextlib.contextmanager
+def spooled_media():
+    """Yield a list that gets the name, which is partly random, and the content of the media that the block logs."""
+    files, add = [], FileQueue.add_media
+
+    def record(queue, file, content):
+        files.append((file.name, content))
+        add(queue, file, content)
+
+    with mock.patch.object(FileQueue, "add_media", record):
+        yield files
 
 
 def merge_points(md, prefix):

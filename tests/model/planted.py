@@ -33,6 +33,10 @@ def _keep_the_first_repeated_step(original, self, identity, step, fence):
     return original(self, identity, step + 1, fence)
 
 
+def _keep_repeated_media(_original, _self, _record):
+    return False
+
+
 def _overwrite_later_parameters(original, self, record):
     return original(replace(self, params=set()), record)
 
@@ -63,6 +67,9 @@ PLANTED = {
     "backfill": PlantedBug(
         Backfill, "filter_record", _overwrite_later_parameters,
         "train_offline requeue sync log_param", r"subject: +\('run'",
+    ),
+    "media": PlantedBug(
+        Backfill, "discards", _keep_repeated_media, "train_offline requeue sync", r"subject: +\('files'"
     ),
     "renaming": PlantedBug(
         AliasStore, "write_rename", _leave_aliases_behind,

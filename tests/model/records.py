@@ -27,6 +27,8 @@ class File:
     """It came through MLflow's artifact proxy."""
     is_directory: bool = False
     """It is a directory with the file ``weights``."""
+    step: int | None = None
+    """Only media have one."""
 
     @property
     def path(self):

@@ -1,4 +1,4 @@
-"""`synod md export` and `synod md import`: metadata to and from files, MLflow and ML Metadata."""
+"""`synod md export` and `synod md import`: metadata to and from files, and from other systems."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from replica.cli.connection import open_store
 from replica.cli.exit_status import EXIT_STATUS_HELP, FAILED, exit_on_error, fail
 from replica.cli.local_store import with_local_default
 from replica.cli.md.common import at_option, check_default_prefix, extra_exit_statuses, store_options
-from replica.extras import MissingExtra, missing_extra
+from replica.extras import MissingExtra, missing_extra, require
 from replica.output import json_text, printable
 
 if TYPE_CHECKING:
@@ -116,7 +116,7 @@ def export_command(
 
 
 @click.command("import", epilog=EXIT_STATUS_HELP)
-@click.argument("source", metavar="FILE|mlflow|mlmd")
+@click.argument("source", metavar="FILE|mlflow|mlmd|tensorboard")
 @click.argument("place", default="")
 @click.option(
     "--copy-artifacts", is_flag=True, help="Copy the files of MLflow's runs and models into the artifact root."
@@ -146,13 +146,14 @@ def import_command(
     as_json: bool,
     **connection: Any,
 ) -> None:
-    """Import metadata from a FILE that `synod md export` wrote, from MLflow, or from ML Metadata.
+    """Import metadata from a FILE that `synod md export` wrote, from MLflow, ML Metadata or TensorBoard.
 
     \b
     synod md import all.jsonl
     synod md import mlflow sqlite:///mlflow.db      or the directory mlruns
     synod md import mlflow postgresql://USER@HOST/DATABASE --artifacts-from /srv/mlartifacts
     synod md import mlmd metadata.sqlite
+    synod md import tensorboard runs                into the experiment runs, or --experiment NAME
 
     Objects that were imported before are skipped, so an interrupted import can be repeated. Objects in both stores are
     merged; conflicts are printed and do not stop the import. A repeated import from MLflow also applies what was
@@ -162,8 +163,9 @@ def import_command(
     from replica.metadata.traces.store import open_traces
     from replica.metadata.transfer import TransferFileError, import_records
     from replica.metadata.transfer.from_mlflow import MlflowSource, read_mlflow
+    from replica.metadata.transfer.tensorboard.job import import_tensorboard
 
-    records: Iterator[SourceRecord] | MlflowSource
+    records: Iterator[SourceRecord] | MlflowSource | Path
     try:
         if source == "mlflow" and (dry_run or runs or experiments or models):
             raise click.UsageError("--dry-run, --run, --experiment and --model do not apply to mlflow")
@@ -177,6 +179,11 @@ def import_command(
             )
         elif copy_artifacts or artifacts_from or workspace is not None:
             raise click.UsageError("--workspace, --copy-artifacts and --artifacts-from apply only to mlflow")
+        elif source == "tensorboard":
+            if runs or models or len(experiments) > 1 or "://" in place:
+                raise click.UsageError("tensorboard takes a local directory, one --experiment, and no --run or --model")
+            require("tensorboard")
+            records = Path(_needed(place, "the directory with the event files"))
         else:
             records = _records(source, place)
     except (ModuleNotFoundError, TransferFileError) as error:
@@ -189,6 +196,11 @@ def import_command(
 
     async def run(store: Any) -> ImportReport:
         metadata = AsyncMetadata(store, prefix=prefix)
+        if isinstance(records, Path):
+            experiment = next(iter(experiments), None)
+            return await import_tensorboard(
+                metadata, records, experiment=experiment, artifacts=artifacts, dry_run=dry_run
+            )
         traces = await open_traces(metadata.backend, artifacts) if artifacts else None
         return await import_records(
             metadata,

@@ -29,6 +29,7 @@ from replica.metadata.storage.keys import EdgeCode, trailing_id, type_range
 from replica.metadata.storage.listing_cache import ListingCache, written_keys, written_objects
 
 PLAIN_RUNS_MAX: Final = 1000
+RECENT_TREES_MAX: Final = 16
 
 
 class Mount(NamedTuple):
@@ -174,8 +175,8 @@ class RunTrees:
     def __init__(self, root: ArtifactRoot) -> None:
         self.root = root
         self._files = ListingCache[Mount | None]()
-        self._recent: tuple[Mapping[int, Mount | None], str, FileTree] | None = None
-        """The last tree and its inputs. Without it, downloading n files would build n trees of n."""
+        self._recent = LRUCache[int, tuple[Mapping[int, Mount | None], str, FileTree]](RECENT_TREES_MAX)
+        """The last trees of runs and their inputs. Without it, downloading n files would build n trees of n."""
         self._plain = LRUCache[tuple[str, bytes], int](PLAIN_RUNS_MAX)
         """For the runs whose tree was just their directory, the revision at which it was."""
 
@@ -186,11 +187,11 @@ class RunTrees:
             await self._files.read(_FileListing(backend, self.root, run, typedef.number), revision) if typedef else {}
         )
         uri = directory.uri if directory.is_layer else ""
-        if (recent := self._recent) is not None and recent[0] is files and recent[1] == uri:
+        if (recent := self._recent.get(run)) is not None and recent[0] is files and recent[1] == uri:
             tree = recent[2]
         else:
             tree = await asyncio.to_thread(FileTree, self.root, uri, list(filter(None, files.values())))
-            self._recent = files, uri, tree
+            self._recent[run] = files, uri, tree
         self._plain.pop(key := (backend.db.store.cluster, backend.keys.object(run)), None)
         if tree.is_plain:
             self._plain[key] = revision

@@ -19,6 +19,7 @@ from replica.console.mlflow.file_names import decode_name, listed_names
 from replica.console.mlflow.hashing import DigestTasks
 from replica.console.mlflow.registry import CreateVersion, VersionRequest
 from replica.console.mlflow.run_paths import VERSION_DIRECTORY, ProxyPaths, RunPath
+from replica.console.mlflow.thumbnails import original_of, with_thumbnails
 from replica.console.mlflow.uploads import ArtifactUploads
 from replica.console.mlflow.version_downloads import check_listing, download_uri, own_directory, require_complete
 from replica.console.mlflow.version_files import create_version
@@ -77,7 +78,10 @@ class ArtifactProxy:
         if owner is None or await self._is_plain(store, paths, owner, revision):
             located = path if await asyncio.to_thread(self._root.stat, path) else None
         else:
-            located = await asyncio.to_thread((await self._tree(store, owner, revision)).locate, owner.name)
+            tree = await self._tree(store, owner, revision)
+            located = await asyncio.to_thread(tree.locate, owner.name)
+            if located is None and (original := original_of(owner.name)):
+                located = await asyncio.to_thread(tree.locate, original)
         if located or owner is None:
             await paths.scope.require(located or path)
         if located == path and (await read_deleted(store.metadata, self._root.uri_of(path), revision))(""):
@@ -158,7 +162,7 @@ class ArtifactProxy:
             hidden = await asyncio.to_thread(whole.entries, owner.name, is_deleted)
             if hidden:  # the client would take an empty listing for success
                 await paths.scope.require(path)
-        return entries
+        return await asyncio.to_thread(with_thumbnails, owner.name, entries)
 
     def path_below(self, uri: str, path: str) -> str:
         """Return the path in the root of ``path`` below an artifact URI. Raises `MlflowError`."""

@@ -20,6 +20,7 @@ from replica.console.pages.query_params import id_list_param, integer_param
 from replica.console.pages.table_query import TableQuery
 from replica.console.pages.tables import PLOTTED_GROUPS_MAX, find_groups
 from replica.console.related import read_summaries
+from replica.console.x_metric import values_at
 from replica.metadata import AsyncMetadata
 
 COMPARED_MAX: Final = 50
@@ -30,7 +31,7 @@ METRICS_MAX: Final = 50
 
 
 async def curves(request: Request) -> Response:
-    """Return, for each requested metric, the curve of every run that logged it."""
+    """Return, for each requested metric, the curve of every run that logged it; with ``x``, against that metric."""
     metadata: AsyncMetadata = request.state.visitor.metadata
     cache: CurveCache = request.app.state.curves
     runs = id_list_param(request, "runs", COMPARED_MAX)
@@ -39,18 +40,32 @@ async def curves(request: Request) -> Response:
     found = await metadata.objects_at(runs, revision)
     labels = await read_labels(metadata, [each for each in found if each is not None], revision)
 
+    async def line(run: int, name: str) -> dict[str, Any]:
+        series = await cache.draw(metadata, run, name, revision=revision, smoothing=smoothing, zoom=zoom)
+        if not (series.points and (x_metric := request.query_params.get("x"))):
+            return msgspec.structs.asdict(series)
+        async with cache.read(metadata, run, x_metric, revision) as curve:
+            steps = series.positions if series.positions and curve.is_stepless else series.steps
+            return msgspec.structs.asdict(series) | {"x": await asyncio.to_thread(values_at, curve, steps)}
+
     async def drawn(name: str) -> dict[str, Any]:
         lines = [
-            {"run": str(each.id), "label": labels[each.id], "colour": index}
-            | msgspec.structs.asdict(
-                await cache.draw(metadata, each.id, name, revision=revision, smoothing=smoothing, zoom=zoom)
-            )
+            {"run": str(each.id), "label": labels[each.id], "colour": index} | await line(each.id, name)
             for index, each in enumerate(found)
             if each is not None
         ]
-        return {"metric": name, "curves": [line for line in lines if line["points"]]}
+        return {"metric": name, "curves": [each for each in lines if each["points"]]}
 
     return _response(revision, await asyncio.gather(*map(drawn, names)))
+
+
+async def metric_names(request: Request) -> Response:
+    """Return the names of all metrics of some runs."""
+    metadata: AsyncMetadata = request.state.visitor.metadata
+    revision = await metadata.at(integer_param(request, "at", 0) or None)
+    summaries = await read_summaries(metadata, id_list_param(request, "runs", COMPARED_MAX), revision)
+    names = sorted({name for each in summaries.values() for name in each})
+    return Response(msgspec.json.encode(names), media_type="application/json")
 
 
 async def mean_curves(request: Request) -> Response:

@@ -1,4 +1,4 @@
-"""The console's file browser for a run or an artifact, with previews of images, tables and text; a run's logs."""
+"""The file browser for a run or an artifact, with previews of images, figures, tables and text; a run's logs."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
 
+from replica.console.artifacts.figures import FIGURE_BYTES_MAX, FIGURE_SUFFIXES, parse_figure
 from replica.console.artifacts.responses import file_response, image_type
 from replica.console.artifacts.root import ArtifactRoot, check_path
 from replica.console.artifacts.scope import ArtifactScope
@@ -42,7 +43,7 @@ IMAGE_BYTES_MAX: Final = 20 << 20
 class Preview(msgspec.Struct, frozen=True):
     """What the page shows of one file."""
 
-    kind: Literal["image", "table", "text", "large image", "binary"]
+    kind: Literal["image", "figure", "table", "text", "large image", "binary"]
     size: int
     text: str = ""
     table: Table | None = None
@@ -53,9 +54,9 @@ async def browse(request: Request) -> Response:
     metadata: AsyncMetadata = request.state.visitor.metadata
     revision = await metadata.revision()
     owner = await metadata.get(request.path_params["id"], at=revision)
-    with _as_http_error():
+    with as_http_error():
         path = check_path(request.query_params.get("path", ""))
-        tree = await _tree(request, owner, revision)
+        tree = await read_tree(request, owner, revision)
         located = await asyncio.to_thread(tree.locate, path) if path else None
         directory = path if located is None else path.rpartition("/")[0]
         entries = await asyncio.to_thread(tree.entries, directory)
@@ -89,8 +90,8 @@ async def show_logs(request: Request) -> Response:
     metadata: AsyncMetadata = request.state.visitor.metadata
     revision = await metadata.revision()
     run = await metadata.get(request.path_params["id"], at=revision)
-    with _as_http_error():
-        tree = await _tree(request, run, revision)
+    with as_http_error():
+        tree = await read_tree(request, run, revision)
         entries = await asyncio.to_thread(tree.entries, OUTPUT_DIRECTORY)
         ranks = {entry.name: int(match[1]) for entry in entries if (match := OUTPUT_FILE.fullmatch(entry.name))}
         selected = request.query_params.get("file") or max(ranks, key=lambda name: (-ranks[name], name), default="")
@@ -129,17 +130,27 @@ def _read_end(tree: FileTree, path: str) -> tuple[str, int]:
 
 async def download(request: Request) -> Response:
     """Stream one file."""
+    with as_http_error():
+        name, located = await locate_file(request)
+        return await file_response(
+            request.app.state.artifacts, located, name=name, byte_range=request.headers.get("range", "")
+        )
+
+
+async def locate_file(request: Request) -> tuple[str, str]:
+    """Return the name of a URL's file, and its path in the root. An artifact that is one file needs no ``path``."""
     revision = await request.state.visitor.metadata.revision()
     owner = await request.state.visitor.metadata.get(request.path_params["id"], at=revision)
+    tree = await read_tree(request, owner, revision)
     path = request.query_params.get("path", "")
-    with _as_http_error():
-        tree = await _tree(request, owner, revision)
-        if (located := await asyncio.to_thread(tree.locate, path)) is None:
-            raise HTTPException(404, f"There is no file {path!r}")
-        return await file_response(tree.root, located, name=path, byte_range=request.headers.get("range", ""))
+    if not path and isinstance(owner, Artifact) and tree.logged:
+        path = tree.logged[0].layer.name
+    if (located := await asyncio.to_thread(tree.locate, path)) is None:
+        raise HTTPException(404, f"There is no file {path!r}")
+    return path, located
 
 
-async def _tree(request: Request, owner: AnyObject, revision: int) -> FileTree:
+async def read_tree(request: Request, owner: AnyObject, revision: int) -> FileTree:
     """Return those files of a run or an artifact that the visitor may read."""
     root: ArtifactRoot = request.app.state.artifacts
     backend = request.state.visitor.metadata.backend
@@ -165,6 +176,10 @@ def _preview(root: ArtifactRoot, located: str, name: str) -> Preview:
             file.seek(0)
             if table := parse_table(name, file.read(size)):
                 return Preview("table", size, table=table)
+        if name.lower().endswith(FIGURE_SUFFIXES) and size <= FIGURE_BYTES_MAX:
+            file.seek(0)
+            if parse_figure(name, file.read(size)):
+                return Preview("figure", size)
         file.seek(0)
         start = file.read(TEXT_BYTES_MAX)
     try:
@@ -176,7 +191,8 @@ def _preview(root: ArtifactRoot, located: str, name: str) -> Preview:
 
 
 @contextmanager
-def _as_http_error() -> Iterator[None]:
+def as_http_error() -> Iterator[None]:
+    """Turn the errors of the artifact root into HTTP errors."""
     try:
         yield
     except UnsafeName as error:

@@ -102,7 +102,7 @@ async function refresh() {
   if (complete && fresh.body.dataset.live) document.body.dataset.live = fresh.body.dataset.live;
   showSelection();
   foldNestedRuns();
-  await drawCurves();
+  await Promise.all([drawCurves(), drawMedia()]);
 }
 
 // Pages poll, and only while they are visible: a stream would hold one of the browser's six connections to the host.

@@ -50,7 +50,12 @@ function loadPlotly() {
 // Values that were logged without steps are drawn in the order of logging.
 const stepsOf = (curve) => curve.positions ?? curve.steps;
 
+// An axis is `steps`, `times`, `elapsed`, or this prefix and the name of a metric.
+const METRIC_AXIS = "metrics.";
+const xMetric = (axis) => (axis.startsWith(METRIC_AXIS) ? axis.slice(METRIC_AXIS.length) : "");
+
 function xValues(curve, axis) {
+  if (curve.x) return curve.x;
   if (axis === "steps" || !curve.times) return stepsOf(curve);
   if (axis === "times") return curve.times.map((each) => (each ? new Date(each) : null));
   const first = curve.times.find((each) => each) || 0;
@@ -59,9 +64,55 @@ function xValues(curve, axis) {
 
 const colourOf = (curve) => colourAt(curve.colour);
 
+const DASHES = ["solid", "6px,4px", "2px,3px", "12px,4px", "8px,3px,2px,3px", "2px,8px"];
+const isCompared = (source) => /%2C|group=/.test(source);
+
+// The metrics that the visitor has added to plots, as pairs of the plot's own metric and the added one.
+let addedMetrics = [];
+const addedTo = (metric) => addedMetrics.filter(([own]) => own === metric).map(([, added]) => added);
+
+// In a plot of several metrics, their dashes differ; with one run, their colours do.
+function combinePlots(plots, source) {
+  const curves = plots.flatMap(({ metric, curves }, at) => curves.map((curve) => ({ ...curve, metric,
+    ...(plots.length > 1 && (isCompared(source) ? { dash: at, name: `${curve.label}: ${metric}` } : { colour: at, name: metric })) })));
+  return { metric: plots[0].metric, metrics: plots.map((each) => each.metric), curves };
+}
+
+function setAddedMetrics(pairs) {
+  addedMetrics = pairs;
+  setParameters({ with: pairs.length && JSON.stringify(pairs) });
+  drawCurves();
+}
+
+function drawMetricKey(panel, { metric, metrics }, source) {
+  const key = panel.querySelector(".key"), state = JSON.stringify(metrics);
+  panel.querySelector("select").hidden = metrics.length >= DASHES.length;
+  if (key.drawn === state) return;
+  key.drawn = state;
+  key.replaceChildren(...(metrics.length > 1 ? metrics : []).map((name, at) => {
+    const button = element("button", { disabled: !at, title: at ? "Remove from this plot" : "" });
+    const [stroke, dash] = isCompared(source) ? ["currentColor", at ? DASHES[at] : "none"] : [colourAt(at), "none"];
+    button.innerHTML = `<svg width="30" height="8"><path d="M0 4H26" stroke="${stroke}" stroke-width="2" stroke-dasharray="${dash}"/></svg>`;
+    button.append(at ? `${name} ×` : name);
+    button.onclick = () => setAddedMetrics(addedMetrics.filter(([own, added]) => own !== metric || added !== name));
+    return button;
+  }));
+}
+
+// A run may have thousands of metrics, so a menu gets their names only when the visitor reaches for it.
+function offerMetrics(select, prefix) {
+  const fill = async () => {
+    const { source, metrics } = document.getElementById("plots").dataset, group = select.querySelector("optgroup");
+    const names = source.includes("/curves.json") ? await fetchJson(source.replace("/curves.json", "/metric-names.json")) : JSON.parse(metrics);
+    const offered = new Set([...group.children].map((each) => each.value));
+    group.append(...names.filter((name) => !offered.has(prefix + name)).map((name) => new Option(name, prefix + name)));
+  };
+  select.onpointerenter = select.onfocus = () => fill().catch(showPlotProblem);
+}
+
 function lines(curve, axis) {
-  const colour = colourOf(curve), name = escapeHtml(curve.label), x = xValues(curve, axis);
-  const own = { x, y: curve.values, name, mode: curve.points <= 20 ? "lines+markers" : "lines", line: { color: colour, width: 1.8 }, marker: { color: colour, size: 5 },
+  const colour = colourOf(curve), name = escapeHtml(curve.name ?? curve.label), x = xValues(curve, axis);
+  const own = { x, y: curve.values, name, mode: curve.points <= 20 ? "lines+markers" : "lines", line: { color: colour, width: 1.8, dash: DASHES[curve.dash ?? 0] }, marker: { color: colour, size: 5 },
     hovertemplate: "%{y:.6g} at %{x}<extra>%{fullData.name}</extra>", connectgaps: false };
   const faint = { ...own, hoverinfo: "skip", hovertemplate: null };
   if (curve.low) {
@@ -75,36 +126,40 @@ const SUBTITLES = { steps: "step", times: "", elapsed: "seconds" };
 
 function drawPlot(panel, { metric, curves }, { axis, log }) {
   const box = panel.querySelector(".plot"), nonFinite = curves.reduce((sum, each) => sum + each.non_finite, 0);
-  panel.querySelector("b").textContent = metric + (nonFinite ? ` (${nonFinite} non-finite values)` : "");
+  const unplaced = curves.filter((each) => each.x?.every((x) => x === null)).length;
+  panel.querySelector("b").textContent = metric + (nonFinite ? ` (${nonFinite} non-finite values)` : "") + (unplaced ? ` (${unplaced} of ${curves.length} curves lack ${xMetric(axis)})` : "");
   const scale = log ? "log" : "linear", uirevision = `${metric} ${axis} ${log}`;
   const height = panel.matches(".enlarged") ? Math.max(360, Math.round(innerHeight * 0.7)) : 300;
   box.style.height = `${height}px`;
   box.dataset.points = curves.reduce((sum, each) => sum + each.points, 0);
-  if (curves.every((each) => each.points === 1)) {
-    const positions = curves.map((_, at) => at), names = curves.map((each) => escapeHtml(each.label));
+  if (!xMetric(axis) && curves.every((each) => each.points === 1)) {
+    const positions = curves.map((_, at) => at), labels = curves.map((each) => each.name ?? each.label), names = labels.map(escapeHtml);
     const bars = { type: "bar", orientation: "h", y: positions, x: curves.map((each) => each.values[0]), marker: { color: curves.map(colourOf) },
       texttemplate: "%{x:.4g}", hovertext: names, hovertemplate: "%{x:.6g}<extra>%{hovertext}</extra>" };
-    return Plotly.react(box, [bars], layout("", { height, autosize: true, xaxis: { type: scale }, yaxis: { tickvals: positions, ticktext: curves.map(({ label }) => escapeHtml(label.length > 24 ? `${label.slice(0, 11)}…${label.slice(-12)}` : label)), ticklabelstandoff: 6, autorange: "reversed", showgrid: false, zeroline: false }, bargap: 0.35, uirevision }), CONFIG);
+    return Plotly.react(box, [bars], layout("", { height, autosize: true, xaxis: { type: scale }, yaxis: { tickvals: positions, ticktext: labels.map((label) => escapeHtml(label.length > 24 ? `${label.slice(0, 11)}…${label.slice(-12)}` : label)), ticklabelstandoff: 6, autorange: "reversed", showgrid: false, zeroline: false }, bargap: 0.35, uirevision }), CONFIG);
   }
-  const subtitle = axis === "steps" && curves.every((each) => each.positions) ? "order of logging" : SUBTITLES[axis];
+  const subtitle = axis === "steps" && curves.every((each) => each.positions) ? "order of logging" : escapeHtml(xMetric(axis)) || SUBTITLES[axis];
   return Plotly.react(box, curves.flatMap((each) => lines(each, axis)), layout("", { height, autosize: true, xaxis: { title: { text: subtitle, standoff: 4 } }, yaxis: { type: scale }, uirevision }), CONFIG);
 }
 
 const URL_CHARACTERS_MAX = 6000; // nginx refuses a request line of more than 8 KiB
 
-async function fetchPlots(source, metrics, smoothing) {
-  const urls = [];
-  for (const metric of metrics) {
+const METRICS_PER_REQUEST = 50;
+
+async function fetchJson(url) {
+  const response = await fetch(url);
+  if (!response.ok) throw new Error((await response.json().catch(() => ({}))).error ?? response.statusText);
+  return response.json();
+}
+
+async function fetchPlots(source, metrics, { smoothing, axis }) {
+  const urls = [], x = xMetric(axis) && `&x=${encodeURIComponent(xMetric(axis))}`;
+  for (const [at, metric] of metrics.entries()) {
     const part = `&metric=${encodeURIComponent(metric)}`;
-    if (urls.length && urls.at(-1).length + part.length < URL_CHARACTERS_MAX) urls[urls.length - 1] += part;
-    else urls.push(`${source}&smoothing=${smoothing}${part}`);
+    if (at % METRICS_PER_REQUEST && urls.at(-1).length + part.length < URL_CHARACTERS_MAX) urls[urls.length - 1] += part;
+    else urls.push(`${source}&smoothing=${smoothing}${x}${part}`);
   }
-  const answers = await Promise.all(urls.map(async (url) => {
-    const response = await fetch(url);
-    if (!response.ok) throw new Error((await response.json().catch(() => ({}))).error ?? response.statusText);
-    return (await response.json()).plots;
-  }));
-  return answers.flat();
+  return (await Promise.all(urls.map(fetchJson))).flatMap((answer) => answer.plots);
 }
 
 function showPlotProblem(error) {
@@ -126,7 +181,7 @@ function spliceDetail(curve, detail) {
   if (!detail) return curve;
   const steps = stepsOf(curve), inner = stepsOf(detail), spliced = { ...curve };
   const start = steps.findLastIndex((each) => each < inner[0]) + 1, end = steps.findLastIndex((each) => each <= inner.at(-1)) + 1;
-  for (const field of ["steps", "positions", "times", "values", "smooth"]) {
+  for (const field of ["steps", "positions", "times", "x", "values", "smooth"]) {
     if (curve[field] && detail[field]) spliced[field] = [...curve[field].slice(0, start), ...detail[field], ...curve[field].slice(end)];
   }
   return spliced;
@@ -138,16 +193,16 @@ const keyOf = (curve) => curve.run ?? curve.label;
 // Draws a panel's overview, with more points in the interval that it is zoomed to.
 async function drawPanel(panel) {
   if (!panel.overview) return;
-  const { plot: { metric, curves: every }, settings, source } = panel.overview, box = panel.querySelector(".plot"), own = ++panel.drawings;
+  const { plot: { metric, metrics, curves: every }, settings, source } = panel.overview, box = panel.querySelector(".plot"), own = ++panel.drawings;
   const view = box.layout?.uirevision === `${metric} ${settings.axis} ${settings.log}` ? box.layout : {};
   panel.querySelector(".reset").hidden = view.xaxis?.autorange !== false && view.yaxis?.autorange !== false;
   let curves = every.filter((each) => !hiddenCurves.has(keyOf(each)));
   const downsampled = curves.filter((each) => each.run && each.points > each.steps.length);
   const zoom = view.xaxis?.autorange === false && stepsInView(downsampled, settings.axis, view.xaxis.range);
   if (zoom) {
-    const [detail] = await fetchPlots(`${source}&zoom=${zoom}`, [metric], settings.smoothing);
+    const details = await fetchPlots(`${source}&zoom=${zoom}`, metrics, settings);
     if (own !== panel.drawings) return;
-    curves = curves.map((curve) => spliceDetail(curve, detail.curves.find((each) => each.run === curve.run)));
+    curves = curves.map((curve) => spliceDetail(curve, details[metrics.indexOf(curve.metric)].curves.find((each) => each.run === curve.run)));
   }
   const state = JSON.stringify([metric, curves, settings, DARK.matches, box.clientWidth, panel.className]), isNew = !box.drawn;
   if (box.drawn === state) return;
@@ -168,8 +223,16 @@ function createPanel() {
     await redrawPanel(panel);
     panel.scrollIntoView({ block: "nearest" });
   };
-  caption.append(element("b"), reset, enlarge);
-  panel.append(caption, box);
+  const add = element("select", { ariaLabel: "Add a metric to this plot" });
+  add.append(new Option("Add metric", ""), element("optgroup", { label: "Metrics" }));
+  offerMetrics(add, "");
+  add.onchange = () => {
+    const { metric, metrics } = panel.overview.plot, added = add.value;
+    add.value = "";
+    if (added && !metrics.includes(added)) setAddedMetrics([...addedMetrics, [metric, added]]);
+  };
+  caption.append(element("b"), reset, add, enlarge);
+  panel.append(caption, element("div", { className: "key" }), box);
   return panel;
 }
 
@@ -207,12 +270,15 @@ async function drawCurves() {
   }
   if (!metrics.length) return;
   try {
-    const [plots] = await Promise.all([fetchPlots(source, metrics, settings.smoothing), loadPlotly()]);
+    const groups = metrics.map((metric) => [...new Set([metric, ...addedTo(metric)])].slice(0, DASHES.length));
+    const [fetched] = await Promise.all([fetchPlots(source, [...new Set(groups.flat())], settings), loadPlotly()]);
+    const plots = groups.map((names) => combinePlots(names.map((name) => fetched.find((each) => each.metric === name)), source));
     if (own !== newestDrawing) return;
     problem.hidden = true;
-    if (/%2C|group=/.test(source)) drawLegend(plots);
+    if (isCompared(source)) drawLegend(plots);
     for (const [at, plot] of plots.entries()) {
       if (own !== newestDrawing) return;
+      drawMetricKey(place.children[at], plot, source);
       await drawPanel(Object.assign(place.children[at], { overview: { plot, settings, source } }));
     }
   } catch (error) {
@@ -249,7 +315,15 @@ async function drawAxes() {
 document.addEventListener("DOMContentLoaded", () => {
   const form = document.getElementById("controls"), parameters = new URLSearchParams(location.search);
   if (form) {
-    form.axis.value = Object.hasOwn(SUBTITLES, parameters.get("axis")) ? parameters.get("axis") : "steps";
+    const axis = parameters.get("axis") ?? "", isMetric = xMetric(axis) && !form.axis.parentElement.hidden;
+    if (isMetric) form.axis.querySelector("optgroup").append(new Option(xMetric(axis), axis));
+    form.axis.value = isMetric || Object.hasOwn(SUBTITLES, axis) ? axis : "steps";
+    offerMetrics(form.axis, METRIC_AXIS);
+    try {
+      addedMetrics = JSON.parse(parameters.get("with") ?? "[]").map(([own, added]) => [String(own), String(added)]);
+    } catch {
+      setParameters({ with: "" });
+    }
     form.log.checked = parameters.has("log");
     form.smoothing.value = Number(parameters.get("smoothing")) || 0;
     form.addEventListener("input", debounce(() => {

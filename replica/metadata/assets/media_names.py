@@ -11,11 +11,12 @@ hexadecimal digits of each of its bytes.
 from __future__ import annotations
 
 import re
-from typing import Final, Literal, NamedTuple, TypeAlias
+from collections.abc import Mapping
+from typing import Any, Final, Literal, NamedTuple, TypeAlias
 from urllib.parse import unquote
 
 from replica.metadata.errors import InvalidValue
-from replica.metadata.model import RESERVED, Artifact
+from replica.metadata.model import RESERVED
 
 MediaKind: TypeAlias = Literal["images", "figures", "tables", "histograms"]
 """Each is also the name of a directory."""
@@ -65,8 +66,8 @@ def parse_media_name(path: str) -> MediaName | None:
     return MediaName(kind, key, int(step), int(time_ms), unique, extension, bool(thumbnail))  # type: ignore[arg-type]
 
 
-def step_of(file: Artifact) -> int | None:
-    """Return the step at which either client has logged a file, or None if it has none."""
-    if isinstance(step := file.custom.get(STEP_PROPERTY), int):
+def step_of(path: str | None, custom: Mapping[str, Any]) -> int | None:
+    """Return the step at which either client has logged a file, given its name and custom properties, or None."""
+    if isinstance(step := custom.get(STEP_PROPERTY), int):
         return step
-    return None if (name := parse_media_name(file.name or "")) is None else name.step
+    return None if (name := parse_media_name(path or "")) is None else name.step

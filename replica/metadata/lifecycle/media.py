@@ -61,7 +61,8 @@ async def read_media(backend: Backend, run: int, revision: int) -> list[tuple[in
     bounds = type_range(backend.keys.edges_of(run, EdgeCode.OUTPUTS), typedef.number)
     edges = await backend.db.read_range(*bounds, revision, keys_only=True)
     files = await backend.reader.read_stored([trailing_id(edge.key) for edge in edges], revision)
-    return [(step, file) for file in files if isinstance(file, Artifact) and (step := step_of(file)) is not None]
+    steps = ((step_of(file.name, file.custom), file) for file in files if isinstance(file, Artifact))
+    return [(step, file) for step, file in steps if step is not None]
 
 
 async def discard_media(backend: Backend, run: int, step: int, fence: int, progress: Callable[[], None]) -> None:

@@ -31,7 +31,7 @@ class Image:
     ``source`` is a Pillow image, a Matplotlib figure, the path or bytes of a PNG, JPEG, GIF or WebP file, or an array
     or tensor of height × width, with up to 4 channels last or first. Integers run from 0 to 255, and floats from 0 to
     1. Floats within 0.01 of that range are clipped. Otherwise the least value becomes black and the greatest white,
-    and NaN black, with one warning for the key.
+    and NaN black, with one warning for the key. Files keep their format, and MLflow's UI shows no JPEG or GIF by step.
     """
 
     source: Any

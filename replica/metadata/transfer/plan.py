@@ -31,6 +31,15 @@ class Decision(msgspec.Struct, kw_only=True):
     conflicts: list[str] = []
     renamed: list[str] = []
 
+    def resumed_at(self, run: ObjectRecord) -> int | None:
+        """Return the least step at which the same run was resumed here without the source's knowledge, if it was."""
+        if self.action != "keep" or self.provenance is None:
+            return None
+        ours, theirs = self.provenance.attempts, {attempt.key for attempt in run.attempts}
+        # The export of an earlier release lists no attempts, but each has updated the run.
+        unknown = [each for each in ours if (each.key not in theirs if run.uid else each.time_ms > run.update_time_ms)]
+        return min((attempt.step for attempt in unknown if attempt.step is not None), default=None)
+
     def apply(self, record: ObjectRecord) -> ObjectRecord:
         """Return the record as it is to be added."""
         properties = {name: value for name, value in record.properties.items() if name not in self.misfits}

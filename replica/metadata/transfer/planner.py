@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
 import msgspec
 
+from replica.metadata.assets.media_names import step_of
 from replica.metadata.assets.renaming import RETIRED
 from replica.metadata.batching import batched
 from replica.metadata.mlflow.models.mapping import is_prompt
-from replica.metadata.model import REGISTERED_MODEL_TYPE, RESERVED, AnyObject, Artifact, Asset
+from replica.metadata.model import FILE_TYPE, REGISTERED_MODEL_TYPE, RESERVED, AnyObject, Artifact, Asset
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.transfer.conflicts import ConflictResolver, suffix_of
 from replica.metadata.transfer.matching import Matcher, Types
@@ -35,12 +37,15 @@ class ImportPlanner:
         self.types: Types = {}
         """Those that the store has, with the properties that the import adds to them."""
         self._revisions: dict[str, int] = {}
+        self._resumed_at: dict[str, int] = {}
+        self._discarded: set[str] = set()
+        """The media of steps that a resume has repeated here."""
         self._counterparts: dict[str, list[int | str]] = {}
         """For each asset of the source, the assets here that hold its objects, by id or by name."""
 
     def is_selected(self, source_id: str) -> bool:
         """Return True if an object is to be imported, and not only linked to."""
-        return self._scope is None or source_id in self._scope.objects
+        return (self._scope is None or source_id in self._scope.objects) and source_id not in self._discarded
 
     def selected(self) -> Iterator[ObjectRecord]:
         """Yield the objects that are to be imported."""
@@ -56,6 +61,7 @@ class ImportPlanner:
             matches = await matcher.match(batch)
             for record in (record for record in batch if record.id in matches):
                 self._note_match(record, *matches[record.id])
+        self._leave_out_discarded_media(report)
         await self._name_assets(report)
         resolver = self._resolver()
         unmatched = (record for record in self._source.read(ObjectRecord) if record.id not in plan.decisions)
@@ -64,7 +70,8 @@ class ImportPlanner:
                 decision.conflicts += [matcher.doubts[record.id]] if record.id in matcher.doubts else []
                 plan.decisions[record.id] = decision
         if scope is not None:
-            neighbours = (record for record in self._source.read(ObjectRecord) if record.id in scope.neighbours)
+            linked = scope.neighbours - self._discarded
+            neighbours = (record for record in self._source.read(ObjectRecord) if record.id in linked)
             for batch in batched((record for record in neighbours if record.id not in plan.decisions), BATCH_OBJECTS):
                 decisions = zip(batch, await self._resolver().decide(batch), strict=True)
                 plan.decisions |= {record.id: decision for record, decision in decisions if decision.action != "add"}
@@ -98,10 +105,21 @@ class ImportPlanner:
     def _note_match(self, record: ObjectRecord, decision: Decision, here: AnyObject) -> None:
         self.plan.decisions[record.id] = decision
         self.plan.note_names(record, here)
+        if (step := decision.resumed_at(record)) is not None:
+            self._resumed_at[record.id] = step
         if record.asset and isinstance(here, Artifact):
             self._counterparts.setdefault(record.asset, []).append(here.asset)
         elif record.type == REGISTERED_MODEL_TYPE and record.name and here.name:
             self._counterparts.setdefault(record.name, []).insert(0, here.name)
+
+    def _leave_out_discarded_media(self, report: ImportReport) -> None:
+        for record in self._source.read(ObjectRecord) if self._resumed_at else ():
+            end = self._resumed_at.get(self._source.producers.get(record.id, ""))
+            step = step_of(record.name, record.custom) if record.type == FILE_TYPE else None
+            if end is not None and step is not None and step >= end:
+                report.left_out += Counter({"media that were discarded here": int(self.is_selected(record.id))})
+                self._discarded.add(record.id)
+                self.plan.decisions.pop(record.id, None)
 
     async def _name_assets(self, report: ImportReport) -> None:
         """Follow the assets that either store has renamed, and rename those whose name is of another kind here."""

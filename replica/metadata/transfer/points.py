@@ -42,14 +42,9 @@ class PointLoader:
         decision = self._decisions[record.id]
         if decision.action != "keep" or decision.provenance is None:
             return
-        ours, theirs = decision.provenance.attempts, {attempt.key for attempt in record.attempts}
-        # The export of an earlier release lists no attempts, but each has updated the run.
-        unknown = [
-            each for each in ours if (each.key not in theirs if record.uid else each.time_ms > record.update_time_ms)
-        ]
-        if steps := [attempt.step for attempt in unknown if attempt.step is not None]:
-            self._resumed_at[record.id] = min(steps)
-        known = {attempt.key for attempt in ours}
+        if (step := decision.resumed_at(record)) is not None:
+            self._resumed_at[record.id] = step
+        known = {attempt.key for attempt in decision.provenance.attempts}
         if steps := [
             each.step for each in inherited(record.attempts) if each.step is not None and each.key not in known
         ]:

@@ -14,6 +14,8 @@ class Run:
     experiments: set
     points: dict = field(default_factory=dict)
     """The step of each point, by token."""
+    media: dict = field(default_factory=dict)
+    """The step of each image, histogram or table, by token."""
     resumes: dict = field(default_factory=dict, compare=False)
     """The step of each resume that this copy of the run has been through, by token."""
     possible_resumes: dict = field(default_factory=dict, compare=False)
@@ -121,6 +123,10 @@ def _check_run(token, before, given, after, untimed, *, is_complete):
     found = {*after.points.items()}
     assert found <= allowed, f"run {token} has the points {found - allowed} of another run, or discarded ones"
     assert found >= required, f"run {token} lacks the points {required - found}"
+    media = {*old.media.items()}
+    most = media | {(file, step) for file, step in given.media.items() if step < certain_cut}
+    least = media | {(file, step) for file, step in given.media.items() if is_complete and step < possible_cut}
+    assert least <= {*after.media.items()} <= most, f"run {token} has the media {after.media}, and not {least}"
     is_known = is_complete or before is None
     after.resumes = old.resumes | (given.resumes if is_known and given.name else {})
     after.possible_resumes = old.possible_resumes | given.possible_resumes | given.resumes

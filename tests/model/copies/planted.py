@@ -2,6 +2,7 @@
 
 from replica.metadata.transfer.edges import EdgeLoader
 from replica.metadata.transfer.matching import Matcher
+from replica.metadata.transfer.planner import ImportPlanner
 from replica.metadata.transfer.points import PointLoader
 from tests.model.planted import PlantedBug
 
@@ -26,6 +27,10 @@ PLANTED = {
     "discarded-points": PlantedBug(
         PointLoader, "compare_attempts", _overlook_resumes,
         "train resume export_all restore", r"or discarded ones",
+    ),
+    "discarded-media": PlantedBug(
+        ImportPlanner, "_leave_out_discarded_media", _overlook_resumes,
+        "train resume back_up restore", r"has the media",
     ),
     "moved-runs": PlantedBug(
         EdgeLoader, "_is_moved", _overlook_moves,

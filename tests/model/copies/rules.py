@@ -29,7 +29,7 @@ from tests.model.rules.declaration import (
     one_of,
     rule,
 )
-from tests.model.rules.trainings import OPTIONS
+from tests.model.rules.trainings import OPTIONS, new_media
 
 SITE = Pick(lambda world: [*world.sites[1:], *world.sites[:1] * 2])
 """The first store is chosen most, so that its history gets long."""
@@ -59,6 +59,15 @@ def _new_points(world, run, steps):
     return [(step, float(token)) for token, step in points.items()]
 
 
+def _log_step(world, run, live, step, value):
+    """Log a point, and with every other one some media."""
+    values, token = {"loss": value}, world.new_token()
+    if step % 2:
+        kind = ("image", "histogram", "table")[token % 3]
+        values[str(token)], run.media[token] = new_media(kind, token), step
+    live.log(values, step=step)
+
+
 def _add_version(site, token, model, identity=0, **fields):
     version = site.state.versions[token] = Version(model, site.state.next_number(model), **fields)
     site.ids[token] = identity or site.md.resolve(f"{model}@{version.number}").id
@@ -86,7 +95,7 @@ def train(world, *, site, name, experiment, steps, model, alias):
         md.define_type(RUN_TYPES[0], kind="execution")
     with md.execution(RUN_TYPES[0], name=run.name, context=experiment, tags={"token": str(token)}, **OPTIONS) as live:
         for step, value in _new_points(world, run, steps):
-            live.log(step, {"loss": value})
+            _log_step(world, run, live, step, value)
         live.log_model(path, model, aliases=[alias] if alias else [])
     site.state.runs[token], site.ids[token] = run, live.id
     _add_version(site, weights, model, producers={token}, experiments={experiment})
@@ -134,10 +143,11 @@ def resume(world, *, site, run, step, more):
     token = _at(site.state.runs, run)
     run = site.state.runs[token]
     run.points = {point: at for point, at in run.points.items() if at < step}
+    run.media = {file: at for file, at in run.media.items() if at < step}
     run.resumes[world.new_token()] = step
     with site.md.resume(site.ids[token], step=step, reopen=True, **OPTIONS) as live:
         for at, value in _new_points(world, run, range(step, step + more)):
-            live.log(at, {"loss": value})
+            _log_step(world, run, live, at, value)
 
 
 @rule(site=WITH_RUN, run=POSITION, name=RUN_NAME)

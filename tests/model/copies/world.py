@@ -13,6 +13,7 @@ from unittest import mock
 
 import synod
 from replica.client import Options, Store
+from replica.metadata.assets.media_names import parse_media_name
 from replica.metadata.backup import repository, restoration
 from replica.metadata.check import check
 from replica.metadata.storage.codec import decode_object
@@ -197,7 +198,12 @@ async def _read_state(md, tokens):
 
     for run, points in zip(runs, series, strict=True):
         assert len(dict(points)) == len(points), f"a point is there twice: {points}"
-        state.runs[token_of[run.id]] = Run(run.name, experiments(run.id), dict(points))
+        files = [objects[each] for each in edges[run.id, EdgeCode.OUTPUTS] if objects[each].type == "synod.file"]
+        names = {parse_media_name(file.name): file for file in files}
+        assert all(name.key.encode() in _content(file) for name, file in names.items()), "media have other bytes"
+        assert len(names) == len(files), "media are there twice"
+        media = {int(name.key): name.step for name in names}
+        state.runs[token_of[run.id]] = Run(run.name, experiments(run.id), dict(points), media)
     for each in versions:
         token = token_of[each.id]
         state.aliases |= dict.fromkeys(edges[each.id, ALIAS], token)

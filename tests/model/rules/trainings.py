@@ -5,6 +5,7 @@ from fnmatch import fnmatchcase
 
 from hypothesis import strategies as st
 
+import synod
 from tests.model import attempts, internals
 from tests.model.drivers import Recording
 from tests.model.records import CANCELED, COMPLETE, FAILED, Attempt
@@ -41,7 +42,9 @@ SCALAR = st.one_of(
 )
 FILE = st.tuples(st.just("file"), FILE_NAME, KEEP)
 MODEL = st.tuples(st.just("model"), MODEL_NAME, KEEP, st.none() | ALIAS)
-WORK = st.lists(one_of(FILE, FILE, SCALAR, SCALAR, MODEL).flatmap(lambda strategy: strategy), min_size=2, max_size=3)
+MEDIA = st.tuples(st.just("media"), one_of("image", "histogram", "table"), st.none() | STEP)
+ACTION = one_of(FILE, FILE, SCALAR, SCALAR, MODEL, MEDIA).flatmap(lambda strategy: strategy)
+WORK = st.lists(ACTION, min_size=2, max_size=3)
 JOB = {
     "host": HOST,
     "name": RUN_NAME,
@@ -226,6 +229,12 @@ def _log(world, attempt, action):
             else:
                 handle.log(step := step or 0, {name: value})
             record, attempt.next_step = ("point", name, step, value), step + 1
+        case ("media", kind, step):
+            is_default = step is None and attempt.run is not None
+            step = attempt.next_step if is_default else step or 0
+            with internals.spooled_media() as files:
+                handle.log({kind: new_media(kind, model.tick())}, step=None if is_default else step)
+            record, attempt.next_step = ("media", *files[0], model.tick(), step), step + 1
         case ("param", (name, value)):
             handle.log_params({name: value})
             record = ("param", name, value)
@@ -241,6 +250,16 @@ def _log(world, attempt, action):
             handle.set_tags({action[1]: action[2]})
             record = action
     attempt.unsent.append(record)
+
+
+def new_media(kind, token):
+    """Return a value whose file has bytes of its own."""
+    values = {
+        "image": synod.Image(b"\x89PNG %d" % token),
+        "histogram": synod.Histogram(counts=[token], edges=[0, 1]),
+        "table": synod.Table([[token]]),
+    }
+    return values[kind]
 
 
 def _finish(world, attempt, state, via="Run.finish"):

@@ -1,7 +1,9 @@
 """Every page of the console takes one consensus round, and a bounded number of requests."""
 
 import pytest
+from plotly.graph_objects import Figure
 
+import synod
 from replica.console.app import ROUTES
 from tests.support.rounds import Meter
 
@@ -19,6 +21,7 @@ PAGES = {
     "/artifacts/{id:int}/files": (4, "/artifacts/{model}/files"),
     "/artifacts/{id:int}/data": (12, "/artifacts/{model}/data"),
     "/files/{id:int}": (10, "/files/{run}?path=notes.txt"),
+    "/metric-names.json": (5, "/metric-names.json?runs={run}"),
     "/experiments": (12, ""),
     "/experiments/{id:int}": (19, "/experiments/{experiment}"),
     "/runs.csv": (38, ""),
@@ -34,6 +37,13 @@ PAGES = {
     "/audit": (12, ""),
 }
 
+MEDIA_PAGES = {
+    "/files/{id:int}/table.json": (2, "/files/{tables}/table.json"),
+    "/files/{id:int}/figure.json": (2, "/files/{figures}/figure.json"),
+    "/media.json": (12, "/media.json?runs={media}"),
+    "/histograms.json": (2, "/histograms.json?files={histograms}"),
+}
+
 UNMETERED = {"/cluster", "/live", "/live.json"}
 """These show the replicas' status, or follow a watch."""
 
@@ -45,7 +55,7 @@ def home(tmp_path, monkeypatch):
 
 
 def test_every_page_has_a_budget():
-    assert {route for route, _ in ROUTES} == PAGES.keys() | UNMETERED
+    assert {route for route, _ in ROUTES} == PAGES.keys() | MEDIA_PAGES.keys() | UNMETERED
 
 
 async def test_pages_keep_their_budgets(console, tmp_path):
@@ -57,14 +67,26 @@ async def test_pages_keep_their_budgets(console, tmp_path):
             await run.log_artifact(path)
             model = await run.log_model(path, "m", aliases="best")
     (experiment,) = await md.contexts_of(run.id)
+    await check_budgets(console, PAGES, run=run.id, model=model.id, experiment=experiment.id)
+
+
+async def test_the_pages_of_media_keep_their_budgets(console):
+    md = console.md
+    async with md.execution("synod.run") as media:
+        await media.log({"t": synod.Table([[1]]), "f": Figure(layout={"template": None}), "h": [1, 2]})
+    files = {name.partition("/")[0]: file.id for name, file in (await md.files(media.id)).items()}
+    await check_budgets(console, MEDIA_PAGES, media=media.id, **files)
+
+
+async def check_budgets(console, pages, **ids):
     meter = Meter()
-    meter.attach(md.store)
+    meter.attach(console.md.store)
     exceeded = {}
-    for route, (requests, template) in PAGES.items():
-        url = (template or route).format(run=run.id, model=model.id, experiment=experiment.id)
+    for route, (requests, template) in pages.items():
+        url = (template or route).format(**ids)
         assert not (await console.get(url)).is_error, url
         with meter.measure() as cost:
             await console.get(url)
         if cost.rounds != 1 or cost.requests > requests:
-            exceeded[route] = cost
+            exceeded[route] = cost.rounds, cost.requests, cost.log
     assert not exceeded

@@ -1,0 +1,187 @@
+"""Adds the runs in a TensorBoard log directory to a store.
+
+An import starts or resumes each run like a training, adds the points and media that it lacks, and completes it with a
+count of the events and restarts that it has seen. So a repeated import skips a run that has no new event, applies each
+restart once, finishes an interrupted import, and fences a concurrent one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import tempfile
+import uuid
+from collections import Counter
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from replica.metadata.batching import map_concurrently
+from replica.metadata.errors import InvalidValue
+from replica.metadata.lifecycle.attempts import bind_run, external_id_for, find_run, record_resume
+from replica.metadata.lifecycle.creation import create_run, prepare_run
+from replica.metadata.lifecycle.media import read_media, write_media
+from replica.metadata.lifecycle.records import Begin, End, Header
+from replica.metadata.lifecycle.resume import NO_FENCE, resume_run
+from replica.metadata.lifecycle.states import require_owned_run, run_keys, write_result
+from replica.metadata.metrics.columns import by_step
+from replica.metadata.metrics.rows import Series
+from replica.metadata.model import COMPLETE, FILE_TYPE, RESERVED, RUN_TYPE, RUNNING, AnyObject, Point, is_deleted
+from replica.metadata.objects.params import put_params
+from replica.metadata.properties import validate_name
+from replica.metadata.storage.transaction import TransactionBuilder
+from replica.metadata.store import AsyncMetadata
+from replica.metadata.tracking.files import UploadFailed, root_of_upload, store_files
+from replica.metadata.tracking.recorder import validate_params
+from replica.metadata.tracking.records import LoggedFile
+from replica.metadata.transfer.report import ImportReport
+
+if TYPE_CHECKING:
+    from replica.metadata.transfer.tensorboard.events import MediaCopy, RunEvents
+
+EVENTS_PROPERTY: Final = RESERVED + "tensorboard_events"
+RESTARTS_PROPERTY: Final = RESERVED + "tensorboard_restarts"
+
+UPLOADS_IN_FLIGHT: Final = 8
+
+
+async def import_tensorboard(
+    metadata: AsyncMetadata,
+    directory: str | os.PathLike[str],
+    *,
+    experiment: str | None = None,
+    artifacts: str | None = None,
+    dry_run: bool = False,
+) -> ImportReport:
+    """Import scalars, hyperparameters, images and histograms. Each directory with event files becomes a run.
+
+    A repeated import adds what is new, also if the directory has moved. It leaves runs alone that are deleted or
+    running here. A restart with ``purge_step=`` discards the steps that it repeats; without it both values stay. A file
+    is read up to its first incomplete or damaged record. The report counts all that is left out.
+
+    Args:
+        experiment: of new runs; by default the directory's name.
+        artifacts: the artifact root; by default the store's.
+
+    Raises:
+        InvalidValue: the directory has no event files.
+        OSError: it cannot be read, or the artifact root cannot be written.
+    """
+    from replica.metadata.transfer.tensorboard.events import RunEvents, find_runs
+
+    root, report = Path(os.path.abspath(directory)), ImportReport(dry_run=dry_run)  # noqa: ASYNC240 - no I/O
+    if not (runs := await asyncio.to_thread(list, find_runs(root))):
+        raise InvalidValue(f"there are no event files (events.out.tfevents.*) in or below {root}")
+    experiment = validate_name("the name of an experiment", root.name if experiment is None else experiment)
+    for files in runs:
+        with tempfile.TemporaryDirectory(prefix="synod-") as scratch:
+            events = await asyncio.to_thread(RunEvents, files, Path(scratch))
+            report.left_out += events.left_out
+            name = root.name if files[0].parent == root else files[0].parent.relative_to(root).as_posix()
+            if events.identity:
+                await _RunImport(metadata, events, report, artifacts).run(name, experiment)
+    return report
+
+
+class _RunImport:
+    def __init__(self, metadata: AsyncMetadata, events: RunEvents, report: ImportReport, artifacts: str | None) -> None:
+        self._metadata, self._backend = metadata, metadata.backend
+        self._events, self._report, self._artifacts = events, report, artifacts
+
+    async def run(self, name: str, experiment: str) -> None:
+        events, report = self._events, self._report
+        external_id = external_id_for("\0tensorboard", events.identity.encode(errors="replace").decode())
+        run, _ = await find_run(self._backend, external_id)
+        (report.added if run is None else report.there)["runs"] += 1
+        seen = {} if run is None else run.custom
+        if seen.get(EVENTS_PROPERTY, 0) >= events.count:
+            return
+        if run is not None and (is_deleted(run) or getattr(run, "state", "") == RUNNING):
+            report.conflicts.append(f"{run.label} is deleted or running here, so its new events are not imported")
+            return
+        restart = min(events.restarts[seen.get(RESTARTS_PROPERTY, 0) :], default=None)
+        if report.dry_run:
+            report.planned += [f"{RUN_TYPE}:{name}"] * (run is None)
+            await self._missing(run, restart)
+            return
+        begin = Begin(
+            type=RUN_TYPE,
+            name=name.encode(errors="replace").decode(),
+            external_id=external_id,
+            contexts=[experiment],
+            time_ms=events.first_ms,
+        )
+        header = await self._start(run, begin, restart)
+        await self._write(header, *await self._missing(run, None))
+
+    async def _start(self, run: AnyObject | None, begin: Begin, restart: int | None) -> Header:
+        backend, fence = self._backend, NO_FENCE
+        header = Header(key=uuid.uuid4().hex, url="", prefix=backend.keys.prefix.decode(), actor=backend.db.actor)
+        await prepare_run(backend, None)
+        if run is None:
+            run = await create_run(backend, begin, 0)
+        else:
+            record = None if restart is None else partial(record_resume, backend, run.id, header.key, restart)
+            run, fence, _ = await resume_run(backend, run.id, 0, restart, reopen=True, extend=record)
+        return bind_run(backend, header, run, turn=fence)
+
+    async def _missing(self, run: AnyObject | None, end: int | None) -> tuple[list[Series], list[MediaCopy]]:
+        """Return and count what a run lacks, if it has nothing from the step ``end`` on."""
+        events, report, revision = self._events, self._report, await self._metadata.revision()
+        series: list[Series] = []
+        for metric, points in events.points.items():
+            stored: Counter[tuple[int, str, int]] = Counter()
+            if run is not None:
+                read = self._metadata.metric(run.id, metric, at=revision)
+                stored.update([_key(point) async for point in read if end is None or point.step < end])
+            missing = []
+            for point in points:
+                stored[_key(point)] -= 1
+                missing += [point] * (stored[_key(point)] < 0)
+            series += [(metric, sorted(missing, key=by_step))] * bool(missing)
+            report.added += Counter(points=len(missing))
+            report.there += Counter(points=len(points) - len(missing))
+        files = [] if run is None else await read_media(self._backend, run.id, revision)
+        names = {file.name for step, file in files if end is None or step < end}
+        media = {copy.name: copy for copies in events.media.values() for copy in copies}
+        for name in media:
+            (report.there if name in names else report.added)[name.partition("/")[0]] += 1
+        return series, [copy for name, copy in media.items() if name not in names]
+
+    async def _write(self, header: Header, series: list[Series], media: list[MediaCopy]) -> None:
+        backend, events = self._backend, self._events
+        await put_params(backend.db, "log parameters", header.id, validate_params(events.params))
+        await backend.appender.append(header.id, series, header.turn)
+        if media:
+            await backend.types.define_built_in(FILE_TYPE)
+            await map_concurrently(partial(self._upload, header), media, UPLOADS_IN_FLIGHT)
+        end = End(
+            COMPLETE,
+            time_ms=events.last_ms,
+            properties={"duration_s": (events.last_ms - events.first_ms) / 1000},
+            custom={EVENTS_PROPERTY: events.count, RESTARTS_PROPERTY: len(events.restarts)},
+        )
+        await backend.db.transact(
+            "complete execution", lambda txn: write_result(backend, txn, header, end, needs_lease=False)
+        )
+        await backend.merger.merge(header.id)
+
+    async def _upload(self, header: Header, copy: MediaCopy) -> None:
+        backend, record = self._backend, LoggedFile(copy.name, f"f-{uuid.uuid4().hex}")
+        target = await backend.db.artifact_root.upload_target(self._artifacts or "", None)
+        try:
+            stored = await asyncio.to_thread(store_files, record, copy.path, header, target, quiet=True)
+        except UploadFailed as error:
+            raise OSError(f"{error}. Repeat the import to continue it") from error
+        backend.writer.add_root(root_of_upload(stored.uri))
+
+        async def build(txn: TransactionBuilder) -> None:
+            await require_owned_run(backend, txn, header)
+            fields = {name: getattr(stored, name) for name in ("uri", "digest", "external_id", "properties")}
+            await write_media(backend, txn, header.id, copy.name, copy.step, **fields)
+
+        await backend.db.transact("log artifact", build, prefetch=run_keys(backend, header.id))
+
+
+def _key(point: Point) -> tuple[int, str, int]:
+    return point.step, repr(point.value), point.time_ms
