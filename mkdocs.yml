@@ -84,6 +84,7 @@ nav:
           - how-to/optuna.md
           - how-to/import.md
           - how-to/files.md
+          - how-to/media.md
           - how-to/move-and-back-up.md
           - how-to/metadata.md
           - how-to/console.md
