@@ -166,7 +166,7 @@ def _run_periods(
             log(f"{side}: {summary}")
             periods[side].append(summary)
             try:
-                counts[side] = searches[side].send(summary["sustained"] or bool(options.trainings))
+                counts[side] = searches[side].send(bool(summary["sustained"] or options.trainings))
             except StopIteration:
                 del counts[side]
     return periods

@@ -126,7 +126,7 @@ class Load:
 
 @cache
 def _native_client(endpoints: str, token: str) -> Metadata:
-    return Metadata(connect(endpoints, token=token or None, timeout_s=TIMEOUT_S))
+    return Metadata(connect(endpoints, token=token, timeout_s=TIMEOUT_S))
 
 
 @cache

@@ -84,7 +84,7 @@ def synod_system(options: argparse.Namespace, directory: Path) -> Iterator[Syste
         with _authentication(endpoints, options.tokens) as tokens, console_server(endpoints) as console:
 
             def count_points(runs: int, since_ms: int) -> int:
-                with connect(endpoints, token=tokens[0] or None, timeout_s=TIMEOUT_S) as store:
+                with connect(endpoints, token=tokens[0], timeout_s=TIMEOUT_S) as store:
                     md = Metadata(store)
                     curves = (curve for number in range(runs) for curve in md.curves([run_id_of(number)]))
                     return sum(point.time_ms >= since_ms for curve in curves for point in curve.points)
