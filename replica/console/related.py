@@ -15,6 +15,7 @@ from replica.metadata.metrics.summaries import summarize
 from replica.metadata.model import EXPERIMENT, AnyObject, MetricSummary
 from replica.metadata.objects.params import read_params
 from replica.metadata.objects.spellings import TextColumns, logged_text
+from replica.metadata.query.indexed_related import IndexedRelatedReader
 from replica.metadata.query.plan import RelatedData
 from replica.metadata.query.syntax import Field
 from replica.metadata.storage.keys import EDGE_CODES, trailing_id
@@ -67,6 +68,15 @@ async def read_related(
     return {
         each: RelatedData((), metrics.get(each, {}), tags.get(each, {}), params=params.get(each, {})) for each in ids
     }
+
+
+async def read_columns(
+    metadata: AsyncMetadata, context: int, items: Sequence[AnyObject], revision: int, fields: Sequence[Field]
+) -> dict[int, RelatedData]:
+    """Like `read_related`, from the derived index where possible. The objects are a table's, of a context or of 0."""
+    runs = [each.id for each in items if each.kind == "execution"]
+    known = await IndexedRelatedReader(metadata.backend).read(context, runs, revision, fields) if runs else {}
+    return known | await read_related(metadata, [each for each in items if each.id not in known], revision, fields)
 
 
 def for_display(items: Sequence[AnyObject], related: Mapping[int, RelatedData]) -> dict[int, RelatedData]:

@@ -16,7 +16,7 @@ from replica.console.labels import label_runs
 from replica.console.nesting import NestedRow, nest_runs
 from replica.console.pages.metric_search import has_curve
 from replica.console.pages.table_query import NEWEST, TableQuery
-from replica.console.related import for_display, read_experiments, read_related
+from replica.console.related import for_display, read_columns, read_experiments
 from replica.console.rendering import render_page
 from replica.metadata import AsyncMetadata, FilterError, Page, UnknownProperty, UnknownType
 from replica.metadata.model import ACTIVE_FILTER, EXPERIMENT, AnyObject, Kind
@@ -92,7 +92,9 @@ async def _table(request: Request, kind: Kind, title: str) -> Response:
     if query.group and not answer.problem:
         found, groups = await find_groups(metadata, query, revision)
     if groups or len(cut) > SAMPLED_RUNS:
-        related = for_display(found.items, await read_related(metadata, found.items, revision, fields))
+        related = for_display(
+            found.items, await read_columns(metadata, query.experiment, found.items, revision, fields)
+        )
     values = dict(zip((each.id for each in found), cells(found.items, shown, related), strict=True))
     curves = [
         name
@@ -160,7 +162,7 @@ async def find_groups(metadata: AsyncMetadata, query: TableQuery, revision: int)
     """Return the first `GROUPED_MAX` matches, and their groups. Raises as `find` does."""
     field, _ = parse_order(query.group)
     found = await query.find(metadata, GROUPED_MAX, at=revision)
-    related = for_display(found.items, await read_related(metadata, found.items, revision, [field]))
+    related = for_display(found.items, await read_columns(metadata, query.experiment, found.items, revision, [field]))
     values = [value for (value,) in cells(found.items, [Column.of(query.group)], related)]
     return found, group_runs(found.items, values)
 

@@ -15,7 +15,7 @@ from replica.metadata.index.changes import ChangeSet
 from replica.metadata.index.definitions import Aspect, Entry, Key, Projection
 from replica.metadata.index.ranks import CLASSES, UNORDERED, Rank, class_of, rank_of
 from replica.metadata.index.scans import Bound, RankScan
-from replica.metadata.index.sql import SqlFile, scalar
+from replica.metadata.index.sql import SqlFile, scalar, to_json
 
 T = TypeVar("T")
 
@@ -46,9 +46,13 @@ class View:
         """Run a transaction on the index's thread. Cancellation interrupts it."""
         return await self._file.run(job)
 
-    async def entries(self) -> list[Entry]:
-        """Return all members, in no order."""
-        return _distinct(await self.run(lambda connection: select_entries(connection, f"entries WHERE {self.members}")))
+    async def entries(self, keys: Iterable[Key] | None = None) -> list[Entry]:
+        """Return all members, or those with one of these keys, in no order."""
+        source, parameters = f"entries WHERE {self.members}", []
+        if keys is not None:
+            source = f"json_each(?) CROSS JOIN entries ON entries.key = value WHERE {self.members}"
+            parameters = [to_json(keys)]
+        return _distinct(await self.run(lambda connection: select_entries(connection, source, parameters)))
 
     async def load(self, projection: Projection) -> None:
         """Make a projection current for all members. It costs what has changed since the last time."""

@@ -18,13 +18,13 @@ import msgspec
 
 from replica.metadata.backend import Backend
 from replica.metadata.batching import batched
-from replica.metadata.errors import StaleRevision
 from replica.metadata.index import Aspect, Cell, Entry, Projection, View
-from replica.metadata.model import SPELLING_TAG_PREFIX, AnyObject, MetricSummary
-from replica.metadata.objects.params import preview_params, read_params
+from replica.metadata.model import SPELLING_TAG_PREFIX, AnyObject
+from replica.metadata.objects.params import read_params
 from replica.metadata.objects.tags import decode_tag
 from replica.metadata.query.candidates import CANDIDATE_BATCH, CandidateScanner
 from replica.metadata.query.evaluator import compile_filter
+from replica.metadata.query.indexed_related import IndexedRelatedReader
 from replica.metadata.query.indexed_runs import RunPartitions, rank_ranges
 from replica.metadata.query.pages import Cursor
 from replica.metadata.query.plan import NO_RELATED_DATA, NULL_RANK, QueryPlan, RelatedData, field_getter
@@ -44,6 +44,7 @@ class IndexedPageScanner:
     def __init__(self, backend: Backend, candidates: CandidateScanner) -> None:
         self._backend, self._db = backend, backend.db
         self._candidates = candidates
+        self._related = IndexedRelatedReader(backend)
         self._partitions = RunPartitions(backend)
 
     async def first_objects(self, plan: QueryPlan, limit: int, after: Cursor) -> list[AnyObject] | None:
@@ -105,7 +106,7 @@ class IndexedPageScanner:
                 if len(first) > limit:
                     break
         if plan.every_metric:
-            plan.previews = await self._previews(view, [entry for _, entry in first], plan.revision)
+            plan.previews = await self._related.read_in(view, [entry for _, entry in first], plan.revision)
         return {entry.key: key for key, entry in first}, {each for each in changed if type_number(each) in numbers}
 
     async def _matching(self, view: View, entries: Sequence[Entry], node: Node) -> list[Entry]:
@@ -120,28 +121,6 @@ class IndexedPageScanner:
         distinct = {each.name: each for each in projections.values()}
         values = {name: await view.values(each, entries) for name, each in distinct.items()}
         return [{field: values[each.name][at] for field, each in projections.items()} for at in range(len(entries))]
-
-    async def _previews(self, view: View, entries: Sequence[Entry], revision: int) -> dict[int, RelatedData]:
-        """Return what a table shows beside those of the runs in which that is unchanged since a revision."""
-        backend = self._backend
-
-        async def load_metrics(ids: Sequence[int], at: int) -> list[Any]:
-            return [dict(each) for each in (await backend.summaries.summaries_at(ids, None, at)).values()]
-
-        async def load_labels(ids: Sequence[int], at: int) -> list[Any]:
-            tags, params = await asyncio.gather(backend.tags.tags_at(ids, at), preview_params(self._db, ids, at))
-            return [(tags[each], params[each]) for each in ids]
-
-        try:
-            await backend.summaries.with_summaries(revision, revision)
-        except StaleRevision:  # a store of layout 1
-            return {}
-        changed = await view.changed_after(revision, [*_ASPECTS["params"], Aspect.METRICS]) or set()
-        entries = [each for each in entries if each.key not in changed]
-        metrics = Projection("summaries", _ASPECTS["metrics"], load_metrics, dict[str, MetricSummary])
-        labels = Projection("labels", _ASPECTS["params"], load_labels)
-        rows = zip(entries, await view.values(metrics, entries), await view.values(labels, entries), strict=True)
-        return {each.key: RelatedData((), own, tags, params=params) for each, own, (tags, params) in rows}
 
     def _projection(self, field: Field) -> Projection:
         aspects = (Aspect.EDGES,) if field.multiple else _ASPECTS.get(field.entity, (Aspect.OBJECT, Aspect.LIVENESS))

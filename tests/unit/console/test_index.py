@@ -45,3 +45,17 @@ async def test_a_search_stops_when_its_client_has_left(console, monkeypatch, met
     scope = {"type": "http", "method": method, "path": path, "raw_path": path.encode(), "query_string": b""}
     await console.app(scope | {"headers": headers, "scheme": "http", "root_path": ""}, receive, send)
     assert sent[0]["status"] == 499
+
+
+async def test_a_grouped_table_follows_changes_and_reloads_only_those(console):
+    md, statistics = console.md, console.app.state.indexes.statistics
+    async with md.execution("synod.run", context="ours") as run:
+        pass
+    await md.log_params(run.id, {"optimizer": "adam"})
+    for _ in range(2):
+        loads = statistics.search_loads
+        assert "adam" in (await console.get("/runs?group=params.optimizer")).text
+    assert statistics.search_loads == loads
+    await md.log_params(run.id, {"optimizer": "lion"})
+    assert "adam" not in (await console.get("/runs?group=params.optimizer")).text
+    assert statistics.search_loads == loads + 2  # the preview, and the grouping field
