@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from typing import Any, Final
@@ -60,6 +61,7 @@ from replica.console.plotly_bundle import plotly_script
 from replica.console.rendering import HERE, PLURALS, redirect, render_page, requested_path
 from replica.console.rights import ClusterReplaced
 from replica.console.settings import Settings
+from replica.console.sweeps import keep_sweeping
 from replica.console.teams import NO_TEAM, TEAMS_PATH, TeamMiddleware, lacks_team, team_of
 from replica.console.visitors import Visitors
 from replica.datasets.content import ContentError
@@ -135,7 +137,9 @@ def create_app(settings: Settings, *, connect: Connect = connect_async) -> Starl
         app.state.curves = CurveCache()
         app.state.settings = settings
         app.state.subscriptions = live_updates.Subscriptions()
+        sweeping = asyncio.create_task(keep_sweeping(callers))
         yield
+        sweeping.cancel()
         app.state.subscriptions.close()
         await checks.close()
         await mlflow.close()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from typing import Final, NamedTuple, TypeAlias
 
@@ -17,6 +17,7 @@ from replica.console.password_attempts import PasswordAttempts
 from replica.console.rights import Caller
 from replica.console.settings import Settings
 from replica.metadata import AsyncMetadata, NotFound
+from replica.metadata.metrics.merger import UpkeepCounts
 from replica.metadata.query.index_cache import IndexCache
 from replica.passwords import parse_password_token
 from replica.teams import team_prefix, teams_of
@@ -60,10 +61,14 @@ class CallerPool:
         self._attempts = PasswordAttempts()
         self._callers = LRUCache[CallerKey, Caller](CONNECTIONS_MAX)
         self._opening: dict[CallerKey, asyncio.Task[Caller]] = {}
+        self.upkeep = UpkeepCounts()
         self.anonymous = self._open("", "")
 
     def __len__(self) -> int:
         return len(self._callers)
+
+    def __iter__(self) -> Iterator[Caller]:
+        return iter([self.anonymous, *self._callers.values()])
 
     async def get(self, key: CallerKey, request: Request) -> Caller:
         """Return the connection for a key. Raises `SynodError` if a new one is refused."""
@@ -151,6 +156,8 @@ class CallerPool:
         metadata.columns = self._index_cache
         index = metadata.backend.index = self.indexes.of(prefix)
         metadata.backend.db.caches = index.caches
+        metadata.backend.merger.counts = self.upkeep
+        metadata.backend.sweeper.on_demand = False
         metadata.backend.db.user = ""  # `Caller` sets it from the read that confirms the rights
         return metadata
 

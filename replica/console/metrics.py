@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import asdict
 from typing import Final
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, ProcessCollector
@@ -12,10 +13,22 @@ from prometheus_client.registry import Collector
 from replica.console.callers import CallerPool
 from replica.console.indexes import IndexPool
 from replica.console.readiness import Readiness
+from replica.metadata.metrics.merger import UpkeepCounts
 
 METHODS: Final = frozenset({"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"})
 
 BUCKETS_S: Final = (0.005, 0.025, 0.1, 0.25, 1.0, 2.5, 10.0, 60.0)
+
+
+class _UpkeepCollector(Collector):
+    def __init__(self, counts: UpkeepCounts) -> None:
+        self._counts = counts
+
+    def collect(self) -> Iterator[CounterMetricFamily]:
+        family = CounterMetricFamily("synod_console_point_upkeep", "Work on metric points.", labels=["work"])
+        for work, count in asdict(self._counts).items():
+            family.add_metric([work], count)
+        yield family
 
 
 class ConsoleMetrics:
@@ -25,6 +38,7 @@ class ConsoleMetrics:
         registry = self.registry = CollectorRegistry()
         ProcessCollector(registry=registry)
         registry.register(_IndexCollector(callers.indexes))
+        registry.register(_UpkeepCollector(callers.upkeep))
         self._requests = Counter(
             "synod_console_requests", "Finished requests.", ["route", "method", "status"], registry=registry
         )

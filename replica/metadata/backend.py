@@ -21,6 +21,7 @@ from replica.metadata.metrics.points import PointStore
 from replica.metadata.metrics.series import SeriesReader
 from replica.metadata.metrics.space import PointSpace
 from replica.metadata.metrics.summaries import SummaryStore
+from replica.metadata.metrics.sweeper import Sweeper
 from replica.metadata.metrics.truncation import PointTruncator
 from replica.metadata.objects.deletion import ObjectDeleter
 from replica.metadata.objects.reader import ObjectReader
@@ -64,8 +65,9 @@ class Backend:
         self.chunks = ChunkStore(db)
         self.summaries = SummaryStore(db, self.chunks.summarized_revision)
         self.series = SeriesReader(db, self.summaries.tails, self.chunks)
-        self.merger = Merger(db, self.summaries.tails)
-        self.appender = Appender(db, self.chunks, self.summaries, self.series, self.merger)
+        self.merger = Merger(db, self.summaries)
+        self.sweeper = Sweeper(db, self.merger)
+        self.appender = Appender(db, self.chunks, self.summaries, self.series, merger=self.merger, sweeper=self.sweeper)
         self.point_space = PointSpace(db)
         self.points = PointStore(db, self.appender, self.summaries, self.series, self.chunks)
         self.truncator = PointTruncator(db, self.points, self.merger, self.chunks)

@@ -1,10 +1,14 @@
 """Everything that reaches behind the public entry points, except the planted bugs."""
 
+import asyncio
 import contextlib
 from unittest import mock
 
 import replica.client
+from replica.client.errors import Compacted, LeaseUnknown
 from replica.metadata.backend import Backend
+from replica.metadata.metrics import rows, tail_summaries
+from replica.metadata.storage.keys import trailing_id
 from replica.metadata.tracking import connections, output_capture, owner
 from replica.metadata.tracking.file_queue import FileQueue
 
@@ -51,6 +55,80 @@ def spooled_media():
 def merge_points(md, prefix):
     """Merge the recent points of all runs, also of live ones."""
     md.store.call(lambda store: Backend(store, prefix=prefix).merger.merge_all())
+
+
+def sweep_points(md, prefix, processes):
+    """Let several processes sweep at once, as if no run had been written for a long time."""
+
+    async def sweep(store):
+        backends = [await _sweep_due(store, prefix) for _ in range(processes)]
+        await asyncio.gather(*(backend.sweeper.sweep() for backend in backends))
+
+    md.store.call(sweep)
+
+
+class _Killed(Exception):
+    pass
+
+
+def kill_sweep(md, prefix, writes):
+    """Kill a sweep that has committed so many writes. Returns the next ones, which are still on their way."""
+    delayed, left = [], iter(range(writes))
+
+    async def sweep(store):
+        backend = await _sweep_due(store, prefix)
+        execute = backend.db.execute
+
+        async def execute_or_die(operation):
+            if next(left, None) is None:
+                delayed.append((store.cluster, operation))
+                raise _Killed
+            return await execute(operation)
+
+        backend.db.execute = execute_or_die
+        with contextlib.suppress(_Killed):
+            await backend.sweeper.sweep()
+
+    with mock.patch("replica.metadata.metrics.rewrite.WRITES_MAX", 8):  # a transaction for each metric
+        md.store.call(sweep)
+    return delayed
+
+
+def deliver(md, delayed):
+    """Let the delayed writes of `kill_sweep` arrive, unless their cluster is gone."""
+
+    async def execute(store):
+        for cluster, operation in delayed:
+            with contextlib.suppress(Compacted, LeaseUnknown):
+                if cluster == store.cluster:
+                    await store.execute(operation)
+
+    md.store.call(execute)
+
+
+async def _sweep_due(store, prefix):
+    backend = Backend(store, prefix=prefix)
+    await store.put(backend.keys.sweep_mark, b"0")
+    await backend.db.revision()
+    return backend
+
+
+def summarize_tails(md, prefix):
+    """Check the stored tail summaries against the rows, and then store one for every tail, however short."""
+
+    async def summarize(store):
+        plain, backend = Backend(store, prefix=prefix), Backend(store, prefix=prefix)
+        revision = await plain.db.revision()
+        counters = await plain.db.read_prefix(plain.keys.tails, revision)
+        owners = [trailing_id(counter.key) for counter in counters]
+        expected = await plain.summaries.summaries(owners, at=revision) if owners else {}
+        with mock.patch.object(tail_summaries, "SUMMARY_WEIGHT", 1), mock.patch.object(rows, "REUSED_ROWS_MIN", 1):
+            assert not owners or repr(await backend.summaries.summaries(owners, at=revision)) == repr(expected)
+            for owner_id, counter in zip(owners, counters, strict=True):
+                summaries = backend.summaries.tail_summaries
+                await summaries.write(owner_id, await summaries.read(counter, revision))
+
+    md.store.call(summarize)
 
 
 def without_background_uploads():

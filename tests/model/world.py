@@ -34,6 +34,8 @@ class World:
         """The calls that were made since this was last cleared."""
         self.handles = {}
         """The `SyncRun` of each attempt whose process is alive."""
+        self.delayed_writes = []
+        """The transactions of killed sweeps that have not reached the store yet."""
         self._paths = itertools.count()
         self.artifacts = beside.artifacts if beside else self.directory / "artifacts"
         for directory in (self.directory, self.artifacts):

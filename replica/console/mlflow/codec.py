@@ -23,6 +23,7 @@ DEPTH_MAX: Final = 16
 Message = TypeVar("Message", bound=msgspec.Struct)
 
 _MAP_FIELDS: Final = frozenset({"tags", "metadata", "trace_metadata", "traceMetadata"})
+_SCALARS: Final = frozenset({str, int, float, bool})
 _CAPITAL: Final = re.compile(r"[A-Z]")
 _MISSING_FIELD: Final = re.compile(r"Object missing required field `(\w+)`")
 
@@ -81,6 +82,8 @@ def _normalized(value: Any, depth: int) -> Any:
         raise _invalid(f"The request body is nested more than {DEPTH_MAX} levels deep.")
     if isinstance(value, list):
         return [_normalized(item, depth - 1) if isinstance(item, dict | list) else item for item in value]
+    if _SCALARS.issuperset(map(type, value.values())) and "".join(value).islower():  # such as a metric in a batch
+        return value
     return {
         name if name.islower() else _snake_case(name): (
             _normalized(item, depth - 1) if isinstance(item, dict | list) and not _is_data(name, item) else item

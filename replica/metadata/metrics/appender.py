@@ -14,9 +14,11 @@ from dataclasses import dataclass
 from itertools import chain, pairwise
 from typing import Final, TypeAlias
 
+from cachetools import LRUCache
+
 from replica.client import Compare, Put
 from replica.client.errors import MaybeCommitted
-from replica.kv.operations import Simple, Transacted
+from replica.kv.operations import Add, Added, Ranged, Simple, Transacted
 from replica.metadata.metrics.chunks import METRIC_OPERATIONS, MLFLOW_METRIC_OPERATIONS, ChunkStore, pack_chunks
 from replica.metadata.metrics.distinct import DistinctRows
 from replica.metadata.metrics.guard import OwnerGuard
@@ -24,6 +26,7 @@ from replica.metadata.metrics.merger import Merger
 from replica.metadata.metrics.rows import RowWriter, Series, pack_rows
 from replica.metadata.metrics.series import SeriesReader
 from replica.metadata.metrics.summaries import SummaryStore, point_order
+from replica.metadata.metrics.sweeper import Sweeper
 from replica.metadata.model import Object, Point
 from replica.metadata.storage.database import Database
 from replica.metadata.storage.transaction import TransactionBuilder
@@ -51,20 +54,25 @@ class WriterCursor:
     revision: int = 0
     position: bytes | None = None
     """What the next commit stores in a cursor that others may advance too. None if only this client uses it."""
-    is_new: bool = True
-    """The next commit also counts the store's tails, so that idle ones get merged."""
 
 
 class Appender:
     """Appends validated points to the metrics of any object."""
 
     def __init__(
-        self, db: Database, chunks: ChunkStore, summaries: SummaryStore, series: SeriesReader, merger: Merger
+        self,
+        db: Database,
+        chunks: ChunkStore,
+        summaries: SummaryStore,
+        series: SeriesReader,
+        *,
+        merger: Merger,
+        sweeper: Sweeper,
     ) -> None:
         self._db, self._keys = db, db.keys
-        self._chunks, self._merger, self._rows = chunks, merger, RowWriter(db)
+        self._chunks, self._merger, self._sweeper, self._rows = chunks, merger, sweeper, RowWriter(db)
         self._distinct_rows = DistinctRows(db, self._rows, summaries, series, merger)
-        self._unused: dict[int, list[WriterCursor]] = {}
+        self._unused = LRUCache[int, list[WriterCursor]](CURSORS_MAX)
         """By owner, this client's cursors that no call is using."""
 
     def split(self, series: Iterable[Series], *, large: bool = False) -> Iterator[list[Series]]:
@@ -82,13 +90,18 @@ class Appender:
             cursor = unused.pop() if unused else WriterCursor(await self._db.serial())
             response = await self.commit(owner, batches[0], cursor, fence)
             self._unused.setdefault(owner, []).append(cursor)
-            if len(self._unused) > CURSORS_MAX:
-                del self._unused[next(iter(self._unused))]
             if response is None:
                 batches = deque(self.split(chain.from_iterable(batches), large=True))
             else:
                 batches.popleft()
-                await self._merger.after_upload(owner, response)
+                await self._merger.throttle(owner)
+                if response.succeeded and isinstance(tails := response.results[0], Ranged):
+                    await self._sweeper.assist(tails.count)
+        await self._move_on_to(owner)
+
+    async def _move_on_to(self, owner: int) -> None:
+        if not self._chunks.in_use:
+            await self._merger.move_on_to(owner)
 
     async def commit(
         self,
@@ -98,7 +111,7 @@ class Appender:
         fence: int | None,
         on_send: Callable[[], None] = lambda: None,
     ) -> Transacted | None:
-        """Append a batch and advance a cursor. Returns the response, for `Merger.after_upload`; None after a conflict.
+        """Append a batch and advance a cursor. Returns None after a conflict. Call `Merger.throttle` next.
 
         Raises:
             NotFound: there is no such object.
@@ -107,6 +120,7 @@ class Appender:
         db, guard, is_private = self._db, OwnerGuard(self._db, owner, fence), cursor.position is None
         key, revision = self._keys.cursor(owner, cursor.writer), cursor.revision
         writes: list[Simple] = [Put(key, cursor.position or b"")]
+        add: Add | None = None
         upload = await self._chunks.prepare(guard, cursor.writer, batch) if self._chunks.in_use else None
         if upload is not None and is_private:  # the first chunk, whose key is unique, takes the place of the cursor
             key, revision, writes = upload.writes[0].key, 0, [*upload.writes]
@@ -114,7 +128,7 @@ class Appender:
             writes[:0] = upload.writes
         elif batch:
             add, puts = await self._rows.writes(owner, cursor.writer, revision, batch)
-            writes[:0] = [self._merger.count_tails, add, *puts] if cursor.is_new else [add, *puts]
+            writes[:0] = [*(self._sweeper.count_tails() if is_private and not revision else ()), add, *puts]
         on_send()
         conditions, unanswered = (
             [Compare(key, "mod", "=", revision), *(upload.conditions if upload else ())],
@@ -123,10 +137,13 @@ class Appender:
         response, items = await guard.execute(writes, conditions, key, resend=is_private)
         stored = response.revision if response.succeeded else items[-1].mod_revision if items[-1] else 0
         if upload is None or not is_private:
-            cursor.revision, cursor.is_new = stored, not stored  # it is older after a restore
+            cursor.revision = stored  # it is older after a restore
         if response.succeeded or (is_private and stored > revision):  # a copy whose response was lost has committed
             if upload is not None:
                 await self._chunks.finish(guard, cursor.writer, upload, stored)
+            elif add is not None and response.succeeded:
+                weight = next(result.value for result in response.results if isinstance(result, Added))
+                self._merger.note_upload(owner, len(dict(batch)), add.delta, weight)
             return response
         guard.check(items)
         if upload is not None and is_private and not self._chunks.in_use and db.unanswered != unanswered:
@@ -184,9 +201,17 @@ class Appender:
         width = 1 if conflict else TRANSACTIONS_IN_FLIGHT
         for at in range(0, len(batches), width):
             await asyncio.gather(*map(commit, batches[at : at + width]))
+        if isinstance(owner, int):
+            await self._move_on_to(owner)
 
 
 def _sort_distinct(metrics: Mapping[str, Iterable[Point]]) -> list[Series]:
     """Sort the points of each metric by `point_order`, and drop repeats."""
-    distinct = ((name, {point_order(point): point for point in points}) for name, points in metrics.items())
-    return [(name, [points[order] for order in sorted(points)]) for name, points in distinct if points]
+    series: list[Series] = []
+    for name, given in metrics.items():
+        if len(points := list(given)) > 1:
+            distinct = {point_order(point): point for point in points}
+            points = [distinct[order] for order in sorted(distinct)]
+        if points:
+            series.append((name, points))
+    return series

@@ -1,4 +1,4 @@
-"""The consistency checker's part for metric points. It takes the objects in batches, and keeps no points."""
+"""The consistency checker's part for metric points. It takes the objects in batches, and keeps at most one tail."""
 
 from __future__ import annotations
 
@@ -14,8 +14,9 @@ from replica.metadata.metrics.chunks import decode_chunk
 from replica.metadata.metrics.columns import decode_column
 from replica.metadata.metrics.envelopes import decode_envelope
 from replica.metadata.metrics.name_lists import list_digest
-from replica.metadata.metrics.rows import decode_row, row_weight
-from replica.metadata.metrics.summaries import combine_writers, decode_summary
+from replica.metadata.metrics.rows import Row, RowDecoder, Tail
+from replica.metadata.metrics.summaries import WriterSummary, add_rows, combine, combine_writers, decode_summary
+from replica.metadata.metrics.tail_summaries import TailSummary, decode_tail_summary
 from replica.metadata.model import Point
 from replica.metadata.storage.database import Database
 from replica.metadata.storage.id_scan import id_batches
@@ -67,6 +68,10 @@ class PointChecker:
         self._statistics: defaultdict[bytes, _Statistics] = defaultdict(_Statistics)
         self._summaries: defaultdict[bytes, list[KeyValue]] = defaultdict(list)
         self._name_lists: dict[bytes, bytes] = {}
+        self._decoder = RowDecoder(db.keys)
+        self._tail_summaries: dict[int, TailSummary[WriterSummary]] = {}
+        self._covered_rows: list[Row] = []
+        """The rows of one object, which its tail summary covers."""
         self._envelope_ends: dict[bytes, int] = {}
         self._balances: Counter[bytes] = Counter()
         """By the key of an envelope or a tail counter: what it counts, less what is stored."""
@@ -90,11 +95,14 @@ class PointChecker:
                 async for page in self._db.scan(*id_range(prefix, first, last), self._revision):
                     for item in page:
                         self._visit(visit, item)
+            self._compare_tail_summary()
             if summarized:
                 self._compare_summaries()
             self._statistics.clear()
             self._summaries.clear()
             self._name_lists.clear()
+            self._tail_summaries.clear()
+            self._decoder = RowDecoder(keys)
         for key, balance in self._balances.items():
             if balance:
                 self._fault(f"{key!r} differs by {balance} from the records that it counts")
@@ -115,15 +123,31 @@ class PointChecker:
         self._balances[item.key] += int(item.value)
 
     def _name_list(self, item: KeyValue) -> None:
-        self._name_lists[item.key] = item.value
+        if item.key != self._keys.tail_summary(owner := self._owner(item)):
+            self._name_lists[item.key] = item.value
+        elif (summary := decode_tail_summary(item.value, WriterSummary)) is not None:  # readers ignore any other
+            self._tail_summaries[owner] = summary
 
     def _row(self, item: KeyValue) -> None:
         self.records += 1
         owner = self._owner(item)
-        row = decode_row(
-            self._keys, item, self._name_lists.get(self._keys.name_list(owner, list_digest(item.value)), b"")
+        row = self._decoder.decode(
+            item, self._name_lists.get(self._keys.name_list(owner, list_digest(item.value)), b"")
         )
-        self._balances[self._keys.tail(owner)] -= row_weight(row.metrics)
+        self._balances[self._keys.tail(owner)] -= row.weight
+        if self._covered_rows and self._covered_rows[0].owner != owner:
+            self._compare_tail_summary()
+        if owner in self._tail_summaries and row.revision <= self._tail_summaries[owner].extent.revision:
+            self._covered_rows.append(row)
+
+    def _compare_tail_summary(self) -> None:
+        tail, self._covered_rows = Tail(self._covered_rows), []
+        stored = self._tail_summaries[tail.rows[0].owner] if tail.rows else None
+        if stored is None or stored.extent.oldest_key != tail.rows[0].key:  # a merge has outdated it
+            return
+        actual = combine(filter(None, (add_rows(None, name, tail.rows_of(name, 0)) for name in tail.names)))
+        if stored.extent.weight != tail.extent.weight or str(combine(stored.metrics.values())) != str(actual):
+            self._fault(f"the tail summary of object {tail.rows[0].owner} does not match its rows")
 
     def _envelope(self, item: KeyValue) -> None:
         envelope = decode_envelope(item)

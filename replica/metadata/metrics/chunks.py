@@ -15,6 +15,7 @@ from operator import attrgetter
 from typing import Final, NamedTuple
 
 import msgspec
+from cachetools import LRUCache
 
 from replica.client import Compare, Delete, KeyValue, Put
 from replica.kv.operations import Transaction, prefix_end
@@ -119,7 +120,7 @@ class ChunkStore:
 
     def __init__(self, db: Database) -> None:
         self._db, self._keys = db, db.keys
-        self._known: dict[tuple[int, int], dict[bytes, KeyValue | None]] = {}
+        self._known = LRUCache[tuple[int, int], dict[bytes, KeyValue | None]](CACHED_WRITERS_MAX)
         """By owner and writer, `ChunkUpload.known` after the last upload. After a failed one it is read again."""
         self._summarized_since = 0
         """The revision since which every point is summarized; 0 while unknown."""
@@ -158,13 +159,12 @@ class ChunkStore:
             if write.key in upload.known and isinstance(write, Put):
                 upload.known[write.key] = KeyValue(write.key, write.value, revision, revision, 1)
         self._known[guard.owner, writer] = upload.known
-        if len(self._known) > CACHED_WRITERS_MAX:
-            del self._known[next(iter(self._known))]
         await guard.write_all(upload.stale)
 
     def forget(self, owner: int) -> None:
         """Drop the cached summaries of an object's metrics."""
-        self._known = {pair: known for pair, known in self._known.items() if pair[0] != owner}
+        for pair in [pair for pair in self._known if pair[0] == owner]:
+            del self._known[pair]
 
     async def _writes(
         self, owner: int, writer: int, series: Iterable[Series], summaries: Mapping[str, KeyValue | None]

@@ -53,13 +53,12 @@ def encode_column(points: Sequence[Point]) -> bytes:
         form, packed_times = _PLAIN_TIMES, struct.pack(f"<{count}q", *times)
     packed_steps = struct.pack(f"<{count}q", *map(sub, steps, [0, *steps]))
     packed_values = struct.pack(f"<{count}d", *[point.value for point in points])
-    deflate, parts = zlib.compressobj(), [form]
-    for packed in (packed_steps, packed_values, packed_times):
-        for plane in range(8):
-            parts.append(deflate.compress(packed[plane::8]))
-            if count >= _BLOCK_PER_PLANE_POINTS:  # each plane gets its own Huffman code
-                parts.append(deflate.flush(zlib.Z_BLOCK))
-    return b"".join([*parts, deflate.flush()])
+    planes = [packed[plane::8] for packed in (packed_steps, packed_values, packed_times) for plane in range(8)]
+    if count < _BLOCK_PER_PLANE_POINTS:
+        return form + zlib.compress(b"".join(planes))
+    stream = zlib.compressobj()
+    blocks = [stream.compress(plane) + stream.flush(zlib.Z_BLOCK) for plane in planes]  # a Huffman code for each
+    return b"".join([form, *blocks, stream.flush()])
 
 
 def decode_column(content: bytes) -> list[Point]:
@@ -99,17 +98,14 @@ async def read_columns(
 
 
 async def append_writes(
-    db: Database, sequence: bytes, points: Sequence[Point], revision: int, *, empty: bool = False
+    db: Database, sequence: bytes, points: Sequence[Point], revision: int
 ) -> tuple[list[Simple], range]:
     """Return the writes that append points to a sequence, and the numbers of the columns that they fill.
 
-    Small columns are absorbed by size tier, so a point is rewritten a logarithmic number of times. With ``empty``,
-    the caller knows that there are no columns.
+    Small columns are absorbed by size tier, so a point is rewritten a logarithmic number of times.
     """
-    newest: list[Column] = []
-    if not empty:
-        last = Range(sequence, prefix_end(sequence), PARTIAL_COLUMNS_MAX, True, True, revision=revision)
-        newest = [parse_column(item.key) for item in (await db.fetch_pages([last]))[0].items]
+    last = Range(sequence, prefix_end(sequence), PARTIAL_COLUMNS_MAX, True, True, revision=revision)
+    newest = [parse_column(item.key) for item in (await db.fetch_pages([last]))[0].items]
     absorbed: list[Column] = []
     size = len(points)
     partial = list(takewhile(lambda column: column.size < COLUMN_POINTS, newest))
@@ -121,9 +117,15 @@ async def append_writes(
         size += column.size
     first = absorbed[0].number if absorbed else newest[0].number + 1 if newest else 0
     combined = [point async for _, stored in read_columns(db, absorbed, revision) for point in stored]
-    combined += points
-    writes: dict[bytes, Simple] = {column.key: Delete(column.key) for column in absorbed}
-    for number, at in enumerate(range(0, size, COLUMN_POINTS), first):
-        put = put_column(sequence, number, sorted(combined[at : at + COLUMN_POINTS], key=by_step))
-        writes[put.key] = put
-    return list(writes.values()), range(first, first + size // COLUMN_POINTS)
+    puts, filled = column_writes(sequence, [*combined, *points], first)
+    written = {put.key for put in puts}
+    return [*(Delete(column.key) for column in absorbed if column.key not in written), *puts], filled
+
+
+def column_writes(sequence: bytes, points: Sequence[Point], first: int = 0) -> tuple[list[Put], range]:
+    """Return the writes of new columns from the number ``first`` on, and the numbers of those that are full."""
+    puts = [
+        put_column(sequence, number, sorted(points[at : at + COLUMN_POINTS], key=by_step))
+        for number, at in enumerate(range(0, len(points), COLUMN_POINTS), first)
+    ]
+    return puts, range(first, first + len(points) // COLUMN_POINTS)

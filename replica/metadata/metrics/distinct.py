@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from contextvars import Context
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -33,6 +34,7 @@ class _Cursor(msgspec.Struct, frozen=True, array_like=True):
     step: int = -STEP_MAX - 1
     time_ms: int = 0
     weight: int = 0
+    """Only consoles of release 0.4 merge by it."""
 
     def may_hold(self, point: Point) -> bool:
         return point.step <= self.step and point.time_ms <= self.time_ms
@@ -48,7 +50,8 @@ class DistinctRows:
         self, db: Database, rows: RowWriter, summaries: SummaryStore, series: SeriesReader, merger: Merger
     ) -> None:
         self._db, self._keys = db, db.keys
-        self._rows, self._summaries, self._series, self._merger = rows, summaries, series, merger
+        self._rows, self._summaries, self._series = rows, summaries, series
+        self._merger = merger
 
     def count_operations(self, metrics: Mapping[str, Sequence[Point]]) -> int:
         """Return an upper bound of the operations that `write_distinct` adds to a transaction."""
@@ -65,34 +68,31 @@ class DistinctRows:
         if owner not in txn.created:
             item = await txn.get(key)
             stored = None if item is None else _cursors.decode(item.value)
-            # The cursor covers these reads. In the read set, they would conflict with every merge.
-            work = self._prepare(owner, stored, series, txn.revision)
-            cursor, series = await asyncio.create_task(work, context=Context())
+            await self._merger.throttle(owner)
+            if stored is None or any(stored.may_hold(point) for _, points in series for point in points):
+                # The cursor covers these reads. In the read set, they would conflict with every merge.
+                work = self._prepare(owner, stored, series, txn.revision)
+                cursor, series = await asyncio.create_task(work, context=Context())
+            else:
+                cursor = stored
         if not series:
             return
         sequence = item.mod_revision if item else 0
         add, puts = await self._rows.writes(owner, MLFLOW_WRITER, sequence, series)
-        txn.extend([add, *puts])
-        step = max(cursor.step, *(points[-1].step for _, points in series))
-        time_ms = max(cursor.time_ms, *(point.time_ms for _, points in series for point in points))
+        txn.add(add.key, add.delta, partial(self._merger.note_upload, owner, len(series), add.delta))
+        txn.extend(puts)
+        step = max(cursor.step, *[points[-1].step for _, points in series])
+        time_ms = max(cursor.time_ms, *[point.time_ms for _, points in series for point in points])
         txn.put(key, encode(_Cursor(step, time_ms, cursor.weight % TAIL_WEIGHT + add.delta)))
 
     async def _prepare(
         self, owner: int, cursor: _Cursor | None, series: Sequence[Series], revision: int
     ) -> tuple[_Cursor, Sequence[Series]]:
-        """Start the merges that are due, and return the cursor and the new points."""
-        db, merger, summaries = self._db, self._merger, self._summaries
+        """Return the cursor and the new points."""
+        db, summaries = self._db, self._summaries
         db.observe(revision)
         if cursor is None:  # there may be points that were stored without one
-            (written,), (tails,) = await asyncio.gather(
-                summaries.read([owner], None, revision),
-                db.fetch_pages([msgspec.structs.replace(merger.count_tails, revision=revision)]),
-            )
-            cursor = _bounds(written)
-            await merger.limit_tails(tails.count)
-        elif cursor.weight >= TAIL_WEIGHT:
-            await merger.wait(owner)  # backpressure, if the previous merge is still running
-            merger.start(owner)
+            cursor = _bounds((await summaries.read([owner], None, revision))[0])
         doubtful = {name: list[WriterSummary]() for name, points in series if any(map(cursor.may_hold, points))}
         if not doubtful:
             return cursor, series

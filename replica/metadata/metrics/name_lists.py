@@ -11,6 +11,8 @@ from collections.abc import Sequence
 from hashlib import blake2b
 from typing import Final
 
+from cachetools import LRUCache
+
 from replica.client import Put
 from replica.metadata.storage.codec import encode
 from replica.metadata.storage.database import Database
@@ -50,7 +52,7 @@ class RowCompressor:
 
     def __init__(self, db: Database) -> None:
         self._db = db
-        self._uploads: dict[tuple[str, bytes], int] = {}
+        self._uploads = LRUCache[tuple[str, bytes], int](COUNTED_MAX)
         """By cluster, because a restored one may lack a list, and by the list's key: a count, or `_STORED`."""
 
     async def compress(self, owner: int, metrics: Sequence[str], content: bytes, level: int) -> tuple[bytes, list[Put]]:
@@ -61,17 +63,15 @@ class RowCompressor:
         digest = blake2b(names, digest_size=DIGEST_BYTES).digest()
         key = self._db.keys.name_list(owner, digest)
         counted = self._db.store.cluster, key
-        uploads, puts = self._uploads.pop(counted, 0), []
+        uploads, puts = self._uploads.get(counted, 0), []
         if uploads >= REPEATS_MIN:
             (item,) = await self._db.fetch_nearby([key])
             if item is None:
                 puts.append(Put(key, names))
             elif item.value == names:
-                uploads = _STORED
-        self._uploads[counted] = uploads if uploads == _STORED else uploads + 1
-        if len(self._uploads) > COUNTED_MAX:
-            del self._uploads[next(iter(self._uploads))]
+                uploads = self._uploads[counted] = _STORED
         if uploads != _STORED:
+            self._uploads[counted] = uploads + 1
             return zlib.compress(content, level), puts
         stream = zlib.compressobj(level, zdict=names)
         return _MARK + digest + stream.compress(content) + stream.flush(), []

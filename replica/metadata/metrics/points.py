@@ -37,10 +37,12 @@ CURVES_AT_ONCE: Final = 16
 UNPACKED_POINTS_MAX: Final = 100_000
 """Up to this many points, `curves` returns tuples, which take six times the memory of arrays."""
 
-_PlainPoint: TypeAlias = tuple[
-    Annotated[int, msgspec.Meta(ge=-STEP_MAX, le=STEP_MAX)], float, Annotated[int, msgspec.Meta(ge=0, le=STEP_MAX)]
-]
-"""The points that msgspec can validate in bulk."""
+_Step: TypeAlias = Annotated[int, msgspec.Meta(ge=-STEP_MAX, le=STEP_MAX)]
+_PLAIN_POINTS: Final = {
+    2: list[tuple[_Step, float]],
+    3: list[tuple[_Step, float, Annotated[int, msgspec.Meta(ge=0, le=STEP_MAX)]]],
+}
+"""By their length, the points that msgspec can validate in bulk, which is ten times as fast."""
 
 
 class PointStore:
@@ -177,10 +179,11 @@ def validate_points(name: str, given: Iterable[Any]) -> list[Point]:
     """Convert the points of a metric, and check its name. Raises `InvalidValue`."""
     validate_metric_name(name)
     given = as_tuple(given, "points")
-    try:
-        return list(starmap(Point, msgspec.convert(given, list[_PlainPoint])))
-    except msgspec.ValidationError:
-        return [_to_point(name, point) for point in given]
+    plain = list(map(msgspec.structs.astuple, given)) if set(map(type, given)) == {Point} else given
+    if plain and isinstance(plain[0], tuple | list) and (kind := _PLAIN_POINTS.get(len(plain[0]))):
+        with suppress(msgspec.ValidationError):
+            return list(starmap(Point, msgspec.convert(plain, kind)))
+    return [_to_point(name, point) for point in given]
 
 
 def _to_point(name: str, given: Any) -> Point:

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+from bisect import bisect_left
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from itertools import groupby
 from operator import attrgetter
@@ -21,8 +22,9 @@ import msgspec
 from replica.client import Delete, KeyValue, Put
 from replica.metadata.arguments import as_tuple, id_of
 from replica.metadata.batching import map_concurrently
-from replica.metadata.metrics.rows import Row, TailReader
-from replica.metadata.metrics.tail_summaries import TailSummaryCache
+from replica.metadata.metrics.columns import by_step
+from replica.metadata.metrics.rows import Row, Tail, TailReader
+from replica.metadata.metrics.tail_summaries import TailSummaryStore
 from replica.metadata.model import MetricSummary, Point, Ref
 from replica.metadata.results import Summaries
 from replica.metadata.storage.codec import encode
@@ -61,23 +63,32 @@ decode_summary: Final = msgspec.msgpack.Decoder(WriterSummary).decode
 def summarize(name: str, points: Sequence[Point]) -> WriterSummary:
     """Summarize points that are sorted by step."""
     last = points[-1]
-    values = [(each.value, each.step) for each in points if not math.isnan(each.value)]
+    return WriterSummary(name, last.step, last.value, 0, *_extremes(points), last.time_ms)
+
+
+def _extremes(points: Sequence[Point]) -> tuple[float | None, int, float | None, int]:
+    """Return the minimum and the maximum of points that are sorted by step, each with its first step."""
+    values = [point.value for point in points]
+    if math.isnan(sum(values)):
+        points = [point for point in points if not math.isnan(point.value)]
+        values = [point.value for point in points]
     if not values:
-        return WriterSummary(name, last.step, last.value, time_ms=last.time_ms)
-    low, low_step = min(values)
-    high, high_step = min(values, key=lambda each: (-each[0], each[1]))
-    return WriterSummary(name, last.step, last.value, 0, low, low_step, high, high_step, last.time_ms)
+        return None, 0, None, 0
+    low, high = min(values), max(values)
+    return low, points[values.index(low)].step, high, points[values.index(high)].step
 
 
 def merge_summaries(first: WriterSummary, second: WriterSummary) -> WriterSummary:
     """Merge two summaries of a metric. If their last steps are equal, the later commit wins."""
-    latest = max(second, first, key=lambda each: (each.step, each.revision or math.inf))
-    lows = [(each.min, each.min_step) for each in (first, second) if each.min is not None]
-    highs = [(each.max, each.max_step) for each in (first, second) if each.max is not None]
-    low, low_step = min(lows) if lows else (None, 0)
-    high, high_step = min(highs, key=lambda each: (-each[0], each[1])) if highs else (None, 0)
+    is_later = (second.step, second.revision or math.inf) >= (first.step, first.revision or math.inf)
+    last = second if is_later else first
+    low = high = first
+    if first.min is None or (second.min is not None and (second.min, second.min_step) < (first.min, first.min_step)):
+        low = second
+    if first.max is None or (second.max is not None and (second.max, first.max_step) > (first.max, second.max_step)):
+        high = second
     return WriterSummary(
-        first.name, latest.step, latest.last, latest.revision, low, low_step, high, high_step, latest.time_ms
+        first.name, last.step, last.last, last.revision, low.min, low.min_step, high.max, high.max_step, last.time_ms
     )
 
 
@@ -106,30 +117,54 @@ def add_points(
     before: WriterSummary | None, name: str, points: Sequence[Point], revision: int, *, from_mlflow: bool = False
 ) -> WriterSummary:
     """Extend a summary by later points, which are in commit order and were committed by ``revision``."""
-    new = msgspec.structs.replace(
-        summarize(name, sorted(points, key=attrgetter("step"))),
-        revision=revision,
-        latest=max(points, key=point_order) if from_mlflow else None,
-        time_max_ms=max(point.time_ms for point in points) if from_mlflow else 0,
-    )
+    points = sorted(points, key=by_step)
+    last, latest, time_max_ms = points[-1], None, 0
+    if from_mlflow:
+        latest = max(points[bisect_left(points, last.step, key=by_step) :], key=point_order)
+        time_max_ms = max([point.time_ms for point in points])
+    new = WriterSummary(name, last.step, last.value, revision, *_extremes(points), last.time_ms, latest, time_max_ms)
     return new if before is None else _join(before, new)
 
 
 def _join(before: WriterSummary, new: WriterSummary) -> WriterSummary:
     """Like `merge_summaries`, with the fields of MLflow's API."""
-    return msgspec.structs.replace(
-        merge_summaries(before, new),
-        latest=max(latest_point(before), latest_point(new), key=point_order) if before.latest or new.latest else None,
-        time_max_ms=max(before.time_max_ms, new.time_max_ms),
-    )
+    merged = merge_summaries(before, new)
+    if before.latest is None and new.latest is None:
+        return merged
+    latest = max(latest_point(before), latest_point(new), key=point_order)
+    return msgspec.structs.replace(merged, latest=latest, time_max_ms=max(before.time_max_ms, new.time_max_ms))
 
 
 def add_rows(summary: WriterSummary | None, name: str, rows: Sequence[Row]) -> WriterSummary | None:
     """Extend a summary by a metric's points in later rows."""
+    return collect_rows(summary, name, rows)[0]
+
+
+def collect_rows(
+    summary: WriterSummary | None, name: str, rows: Sequence[Row]
+) -> tuple[WriterSummary | None, list[Point]]:
+    """Like `add_rows`, and also return the points in commit order."""
+    collected: list[Point] = []
     for from_mlflow, group in groupby(rows, key=attrgetter("from_mlflow")):
         points = [point for row in group for point in row.metrics[name]]
         summary = add_points(summary, name, points, rows[-1].revision, from_mlflow=from_mlflow)
-    return summary
+        collected += points
+    return summary, collected
+
+
+def extend_summaries(summaries: Sequence[WriterSummary], rows: Sequence[Row]) -> list[WriterSummary]:
+    """Extend an object's result of `SummaryStore.read` by its later rows."""
+    added, extended = Tail(rows), list(summaries)
+    positions = {summary.name: at for at, summary in enumerate(summaries)}
+    for name in added.names:
+        at = positions.get(name)
+        summary = add_rows(None if at is None else extended[at], name, added.rows_of(name, 0))
+        assert summary is not None
+        if at is None:
+            extended.append(summary)
+        else:
+            extended[at] = summary
+    return sorted(extended, key=attrgetter("name"))
 
 
 def watermark_of(merged: KeyValue | None) -> int:
@@ -188,7 +223,7 @@ class SummaryStore:
     def __init__(self, db: Database, summarized_revision: Callable[[int, int | None], Awaitable[int]]) -> None:
         self._db, self._keys = db, db.keys
         self.tails = TailReader(db)
-        self._tail_summaries = TailSummaryCache(self.tails, add_rows)
+        self.tail_summaries = TailSummaryStore(db, self.tails, WriterSummary, add_rows)
         self._summarized_revision = summarized_revision
 
     def index_entries(self, owner: int, writer: int, of: WriterSummary | None) -> dict[bytes, None]:
@@ -229,10 +264,11 @@ class SummaryStore:
         self, counter: KeyValue, stored: Sequence[KeyValue], only: Sequence[str] | None, revision: int
     ) -> list[WriterSummary]:
         """Summarize the points of a tail that the stored summaries lack: of these metrics, or of all."""
-        whole = await self._tail_summaries.read(counter, revision)
+        whole = await self.tail_summaries.read(counter, revision)
         summaries = {name: whole.metrics.get(name) for name in (whole.metrics if only is None else only)}
         merged = [item for item in stored if trailing_id(item.key) == MERGED_WRITER]
-        if overlapping := [item for item in merged if watermark_of(item) >= whole.oldest_revision]:  # in mid-merge
+        oldest = whole.extent.oldest_revision
+        if overlapping := [item for item in merged if watermark_of(item) >= oldest]:  # in mid-merge
             tail = await self.tails.load(counter, revision)
             for item in overlapping:
                 name = decode_summary(item.value).name

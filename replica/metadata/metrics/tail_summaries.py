@@ -1,67 +1,123 @@
-"""A cache of the summaries of tails. It holds far more live runs than that of their rows, and folds each row once."""
+"""Tail summaries: the summary of each metric in an object's rows, so that a reader need not decode them all.
+
+A writer stores one from time to time (`merger`), and every client caches those that it has read. Each names the rows
+that it covers, and a reader adds the later ones. It is derived data: one that is missing, unreadable, or outdated by a
+merge is ignored, so releases that know nothing of it may write and merge the same tail.
+"""
 
 from __future__ import annotations
 
-from collections import OrderedDict
-from collections.abc import Callable, Mapping, Sequence
-from typing import Final, Generic, NamedTuple, TypeVar
+import zlib
+from collections.abc import Callable, Sequence
+from typing import Final, Generic, TypeVar
 
-from replica.client import KeyValue
-from replica.metadata.metrics.rows import REUSED_ROWS_MIN, Row, Tail, TailReader
+import msgspec
+from cachetools import LRUCache
+
+from replica.client import Compare, KeyValue, Put
+from replica.metadata.metrics.guard import OwnerGuard
+from replica.metadata.metrics.rows import Row, Tail, TailExtent, TailReader
+from replica.metadata.storage.codec import encode
+from replica.metadata.storage.database import Database
 from replica.metadata.storage.keys import trailing_id
 
 S = TypeVar("S")
 
+SUMMARY_WEIGHT: Final = 1280
+"""The least weight of the rows between two stored summaries: 33 rows of 30 metrics, or 75 rows of one point."""
+
+STORED_BYTES_MAX: Final = 1 << 20
+"""A larger summary, of about 30,000 metrics, is not stored."""
+
 CACHED_SUMMARIES_MAX: Final = 200_000
 
-
-class TailSummary(NamedTuple, Generic[S]):
-    """A summary of each metric in all ``rows`` of a tail, whose counter was last written at ``revision``."""
-
-    revision: int
-    rows: int
-    oldest_key: bytes
-    oldest_revision: int
-    metrics: Mapping[str, S]
+FORMAT: Final = b"\x01"
 
 
-class TailSummaryCache(Generic[S]):
-    """An LRU cache by object. ``add_rows`` extends a metric's summary by later rows."""
+class TailSummary(msgspec.Struct, Generic[S], frozen=True, array_like=True):
+    """A summary of each metric in the rows of an extent."""
 
-    def __init__(self, tails: TailReader, add_rows: Callable[[S | None, str, Sequence[Row]], S | None]) -> None:
-        self._tails, self._add_rows = tails, add_rows
-        self._cache: OrderedDict[int, TailSummary[S]] = OrderedDict()
-        self._size = 0
+    extent: TailExtent
+    metrics: dict[str, S]
+
+
+def decode_tail_summary(content: bytes, kind: type[S]) -> TailSummary[S] | None:
+    """Decode a stored summary. Returns None if it is damaged or has another format."""
+    if not content.startswith(FORMAT):
+        return None
+    try:
+        return msgspec.msgpack.decode(zlib.decompress(content[1:]), type=TailSummary[kind])  # type: ignore[valid-type]
+    except (zlib.error, ValueError, msgspec.MsgspecError):
+        return None
+
+
+class TailSummaryStore(Generic[S]):
+    """Reads, caches and stores tail summaries. ``add_rows`` extends a metric's summary, a ``kind``, by later rows."""
+
+    def __init__(
+        self,
+        db: Database,
+        tails: TailReader,
+        kind: type[S],
+        add_rows: Callable[[S | None, str, Sequence[Row]], S | None],
+    ) -> None:
+        self._db, self._keys = db, db.keys
+        self._tails, self._kind, self._add_rows = tails, kind, add_rows
+        most = CACHED_SUMMARIES_MAX
+        self._cache = LRUCache[int, TailSummary[S]](most, lambda summary: min(len(summary.metrics), most))
+
+    def width(self, owner: int) -> int:
+        """Return the number of metrics in an object's tail when this client last summarized it, or 0."""
+        summary = self._cache.get(owner)
+        return 0 if summary is None else len(summary.metrics)
+
+    def forget(self, owner: int) -> None:
+        """Drop an object's cached summary."""
+        self._cache.pop(owner, None)
 
     async def read(self, counter: KeyValue, revision: int) -> TailSummary[S]:
         """Summarize a tail, given its counter at this revision."""
-        owner = trailing_id(counter.key)
-        summary = self._cache.get(owner)
-        if summary is None or summary.revision != counter.mod_revision:
-            summary = await self._refresh(summary, counter, revision)
-        self._evict(owner)
+        owner, weight = trailing_id(counter.key), int(counter.value)
+        cached, summary = self._cache.get(owner), None
+        # Far behind, the stored summary is likely to be newer than the cached one.
+        is_recent = cached is not None and weight - cached.extent.weight <= 2 * summary_weight(len(cached.metrics))
+        if is_recent:
+            summary = await self._catch_up(cached, counter, revision)
+        if summary is None and weight >= SUMMARY_WEIGHT:
+            item = await self._db.get_key(self._keys.tail_summary(owner), revision)
+            stored = None if item is None else decode_tail_summary(item.value, self._kind)
+            summary = await self._catch_up(stored, counter, revision)
+        if summary is None and not is_recent:
+            summary = await self._catch_up(cached, counter, revision)
+        if summary is None:
+            summary = self._extend(TailSummary(TailExtent(), {}), await self._tails.load(counter, revision))
         self._cache[owner] = summary
-        self._size += len(summary.metrics)
-        while self._size > CACHED_SUMMARIES_MAX:
-            self._evict(next(iter(self._cache)))
         return summary
 
-    async def _refresh(self, cached: TailSummary[S] | None, counter: KeyValue, revision: int) -> TailSummary[S]:
-        if cached is not None and cached.rows >= REUSED_ROWS_MIN:
-            owner = trailing_id(counter.key)
-            if (added := await self._tails.added_rows(owner, cached.oldest_key, cached.revision, revision)) is not None:
-                return self._extend(cached, Tail(added, counter.mod_revision))
-        tail = await self._tails.load(counter, revision)
-        oldest = (tail.rows[0].key, tail.rows[0].revision) if tail.rows else (b"", 0)
-        return self._extend(TailSummary(0, 0, *oldest, {}), tail)
+    async def write(self, owner: int, summary: TailSummary[S]) -> bool:
+        """Store a summary. Returns False if it is too large, or if a merge or a deletion has made it useless."""
+        content = FORMAT + zlib.compress(encode(summary), zlib.Z_BEST_SPEED)
+        if len(content) > STORED_BYTES_MAX:
+            return False
+        unmerged = Compare(summary.extent.oldest_key, "exists", "=", 1)
+        put = Put(self._keys.tail_summary(owner), content)
+        response, _ = await OwnerGuard(self._db, owner, None).execute([put], [unmerged])
+        return response.succeeded
+
+    async def _catch_up(self, known: TailSummary[S] | None, counter: KeyValue, revision: int) -> TailSummary[S] | None:
+        if known is None or known.extent.revision == counter.mod_revision:
+            return known
+        added = await self._tails.added_rows(counter, known.extent, revision)
+        return None if added is None else self._extend(known, Tail(added, counter.mod_revision))
 
     def _extend(self, before: TailSummary[S], added: Tail) -> TailSummary[S]:
         metrics = dict(before.metrics)
         for name in added.names:
             if (summary := self._add_rows(metrics.get(name), name, added.rows_of(name, 0))) is not None:
                 metrics[name] = summary
-        return before._replace(revision=added.revision, rows=before.rows + len(added.rows), metrics=metrics)
+        return TailSummary(before.extent.extend(added.rows, added.revision), metrics)
 
-    def _evict(self, owner: int) -> None:
-        if (summary := self._cache.pop(owner, None)) is not None:
-            self._size -= len(summary.metrics)
+
+def summary_weight(width: int) -> int:
+    """Return the weight of the rows between two stored summaries of so many metrics: at least 32 points of each."""
+    return max(SUMMARY_WEIGHT, 8 * width)

@@ -48,6 +48,7 @@ class Finder:
         self._candidates = candidates
         self._pages = pages
         self._indexed_pages = IndexedPageScanner(backend, candidates)
+        self._sweeper = backend.sweeper
 
     async def find(
         self,
@@ -170,6 +171,7 @@ class Finder:
     async def _with_unmerged(self, plan: QueryPlan) -> QueryPlan:
         if plan.names("metrics"):
             plan.unmerged = await self._summaries.tails.owners(plan.revision)
+            self._sweeper.notice(len(plan.unmerged))
         return plan
 
     async def _validate(

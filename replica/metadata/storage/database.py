@@ -29,7 +29,18 @@ from replica.client.errors import (
     Unsupported,
 )
 from replica.client.ranges import FEW_KEYS, PAGE_KEYS
-from replica.kv.operations import DeleteRange, Got, Identity, Ranged, Transacted, Transaction, WhoAmI, prefix_end
+from replica.kv.operations import (
+    Add,
+    Added,
+    DeleteRange,
+    Got,
+    Identity,
+    Ranged,
+    Transacted,
+    Transaction,
+    WhoAmI,
+    prefix_end,
+)
 from replica.metadata.arguments import as_int, as_text, storable_text
 from replica.metadata.batching import map_concurrently
 from replica.metadata.errors import InvalidValue, NeedsTotalOrder, UnknownProperty, WrongLayout, logger
@@ -477,6 +488,8 @@ class _Call(Generic[R]):
         if response.succeeded:
             for warning in txn.warnings:
                 logger.warning("%s", warning)
+            if txn.sum_listeners:
+                _report_sums(txn, operation, response)
             return result, response.revision
         self.failed_at = response.revision
         return self._outcome(next((got.item for got in response.results if isinstance(got, Got)), None))
@@ -529,6 +542,12 @@ class _Call(Generic[R]):
 
     def _outcome(self, record: KeyValue | None) -> tuple[R, int] | None:
         return None if record is None else (self._results[_records.decode(record.value).attempt], record.mod_revision)
+
+
+def _report_sums(txn: TransactionBuilder, operation: Transaction, response: Transacted) -> None:
+    for write, result in zip(operation.then, response.results, strict=False):  # `execute` may append an operation
+        if isinstance(write, Add) and isinstance(result, Added) and write.key in txn.sum_listeners:
+            txn.sum_listeners[write.key](result.value)
 
 
 def _may_be_outdated(error: Exception, txn: TransactionBuilder) -> bool:

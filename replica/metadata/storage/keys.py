@@ -151,6 +151,8 @@ class Keys:
         self.rows = content + b"R/"
         self.name_lists = content + b"N/"
         self.tails = content + b"M/"
+        self.sweep_mark = content + b"S/mark"
+        self.sweep_lock = content + b"S/lock"
         self.columns = content + b"C/"
         self.envelopes = content + b"Y/"
         self.summaries = content + b"y/"
@@ -353,6 +355,10 @@ class Keys:
 
     def name_lists_of(self, owner: int) -> bytes:
         return self.name_lists + hexadecimal(owner) + b"/"
+
+    def tail_summary(self, owner: int) -> bytes:
+        """It lies among the name lists, whose digests are longer, so that release 0.4 deletes it with its object."""
+        return self.name_lists_of(owner) + b"summary"
 
     def tail(self, owner: int) -> bytes:
         """The total weight of an object's rows."""

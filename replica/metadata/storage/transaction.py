@@ -70,6 +70,8 @@ class TransactionBuilder:
         """The objects that it creates."""
         self.warnings: list[str] = []
         """Logged if it commits."""
+        self.sum_listeners: dict[bytes, Callable[[int], None]] = {}
+        """By counter, what to call with its new value when the response to the commit arrives."""
         self._conditions: dict[Condition, None] = {}
         self._writes: dict[bytes, Write] = {}
         self._deleted_ranges: list[DeleteRange] = []
@@ -155,8 +157,10 @@ class TransactionBuilder:
     def extend(self, writes: Iterable[Write]) -> None:
         self._writes.update((write.key, write) for write in writes)
 
-    def add(self, key: bytes, delta: int) -> None:
+    def add(self, key: bytes, delta: int, on_sum: Callable[[int], None] | None = None) -> None:
         self._writes[key] = Add(key, delta)
+        if on_sum is not None:
+            self.sum_listeners[key] = on_sum
 
     def delete(self, key: bytes) -> None:
         self._writes[key] = Delete(key)

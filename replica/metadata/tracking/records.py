@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import pairwise
 from typing import Any, TypeAlias
 
 import msgspec
@@ -119,7 +120,9 @@ def to_series(records: Sequence[Points], skip: int) -> Iterator[Series]:
     for record in records:
         for name, value in record.values.items():
             metrics.setdefault(name, []).append(Point(record.step, value, record.time_ms))
+    is_sorted = all(earlier.step <= later.step for earlier, later in pairwise(records))
     for name, points in metrics.items():
-        points.sort(key=by_step)
-        yield name, points[skip:]
-        skip = max(0, skip - len(points))
+        if not is_sorted:
+            points.sort(key=by_step)
+        yield name, points[skip:] if skip else points
+        skip = skip and max(0, skip - len(points))

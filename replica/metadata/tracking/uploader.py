@@ -294,7 +294,7 @@ class Uploader:
             series = logged if self.backfill is None else await self.backfill.filter_points(logged)
             done += sum(len(some) for _, some in logged)
             after = Cursor(batch.segment, batch.offset, batch.end, done) if done < total else _cursor_after(batch)
-            writer, response = WriterCursor(log.writer, revision, encode(after), is_new=not self.points), None
+            writer, response = WriterCursor(log.writer, revision, encode(after)), None
             with suppress(NotFound):  # reported below, as the loss of the run
                 response = await backend.appender.commit(run, series, writer, self.header.turn, self.note_answer)
             if response is None:
@@ -305,7 +305,7 @@ class Uploader:
             self._positions[log.writer] = Position(after, revision)
             self.points, self.progress_at = self.points + sum(len(some) for _, some in series), now()
             with backend.merger.reporting_progress(self._note_progress):
-                await backend.merger.after_upload(run, response)
+                await backend.merger.throttle(run)
             if not after.points:
                 return
         raise AssertionError("a cursor counts fewer points than its batch has")

@@ -6,6 +6,7 @@ from tests.model.world import accepted_if
 
 KEEP = one_of("nothing", "used", "models")
 COUNT = one_of(1, 2)
+WITH_POINTS = Pick(lambda model: [run for run in model.runs if run.points])
 PATTERN = one_of(CHECKPOINTS, None, "net")
 
 
@@ -86,10 +87,33 @@ def reap(world):
     world.md.reap()
 
 
-@rule(run=Pick(lambda model: [run for run in model.runs if run.points]))
+@rule(run=WITH_POINTS)
 def merge_points(world, *, run):
     """Merge all points. The run is an argument so that its points are checked."""
     internals.merge_points(world.md.target, world.prefix)
+
+
+@rule(run=WITH_POINTS, processes=one_of(1, 2))
+def sweep_points(world, *, run, processes):
+    internals.sweep_points(world.md.target, world.prefix, processes)
+
+
+@rule(run=WITH_POINTS, writes=one_of(1, 2, 3))
+def kill_sweep(world, *, run, writes):
+    """Its next transaction arrives in a later step, after whatever happens to the runs meanwhile."""
+    world.delayed_writes += internals.kill_sweep(world.md.target, world.prefix, writes)
+
+
+@rule(run=RUN)
+def deliver_delayed_merge(world, *, run):
+    delayed, world.delayed_writes = world.delayed_writes, []
+    internals.deliver(world.md.target, delayed)
+    return bool(delayed)
+
+
+@rule(run=WITH_POINTS)
+def summarize_tails(world, *, run):
+    internals.summarize_tails(world.md.target, world.prefix)
 
 
 @rule(run=RUN)

@@ -5,7 +5,7 @@ import pytest
 from replica.client import connect_async
 from replica.metadata import AsyncMetadata
 from replica.metadata.check import check
-from replica.metadata.metrics import chunks, columns, distinct, envelopes, merger, rewrite
+from replica.metadata.metrics import chunks, columns, distinct, envelopes, merger, rewrite, tail_summaries
 from replica.metadata.storage import database
 
 
@@ -36,6 +36,7 @@ def small(monkeypatch):
         merger: {"TAIL_WEIGHT": 80, "MERGE_POINTS_MAX": 20, "WRITES_MAX": 4},
         distinct: {"TAIL_WEIGHT": 80},
         rewrite: {"WRITES_MAX": 10, "PAUSE_MAX_S": 0},
+        tail_summaries: {"SUMMARY_WEIGHT": 30},
         chunks: {"BATCH_CHUNKS": 3},
         database: {"PAUSE_MAX_S": 0.001},
     }.items():

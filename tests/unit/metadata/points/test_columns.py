@@ -84,17 +84,6 @@ async def test_a_run_that_never_ends_has_a_bounded_tail_and_small_points(md):
     assert 7 < await md.backend.point_space.size(run.id, await md.revision()) / (460 * 20) < 12
 
 
-async def test_short_lived_writers_leave_a_bounded_number_of_tails(md, monkeypatch):
-    monkeypatch.setattr(merger, "IDLE_TAILS_MAX", 3)
-    for _ in range(12):
-        client = AsyncMetadata(md.store)
-        await client.log_metrics(await md.put_execution("Train"), {"loss": [(0, 1.0)]})
-        await client.backend.merger.wait()
-        assert 0 < len(await stored(md, md.keys.tails)) <= 3 + 1
-    await md.reap()
-    assert await stored(md, md.keys.tails) == []
-
-
 @pytest.mark.parametrize("layout", [2])
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.usefixtures("small")
