@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from typing import Final, NamedTuple, TypeAlias
 
-from cachetools import LRUCache
+from cachetools import Cache, LRUCache
 from starlette.requests import Request
 
 from replica.client import AsyncStore
@@ -68,7 +68,8 @@ class CallerPool:
         return len(self._callers)
 
     def __iter__(self) -> Iterator[Caller]:
-        return iter([self.anonymous, *self._callers.values()])
+        """Yield all connections, without counting that as a use."""
+        return iter([self.anonymous, *(Cache.__getitem__(self._callers, key) for key in self._callers)])
 
     async def get(self, key: CallerKey, request: Request) -> Caller:
         """Return the connection for a key. Raises `SynodError` if a new one is refused."""

@@ -244,9 +244,15 @@ class TailReader:
 
     def __init__(self, db: Database) -> None:
         self._db, self._keys = db, db.keys
+
+    @property
+    def _cache(self) -> LRUCache[int, Tail]:
         most = CACHED_POINTS_MAX  # a larger tail takes the whole cache, since its metrics are read one by one
-        self._cache = LRUCache[int, Tail](most, lambda tail: min(tail.size, most))
-        self._name_lists = LRUCache[bytes, bytes](CACHED_LIST_BYTES_MAX, len)
+        return self._db.cache("tails", lambda: LRUCache(most, lambda tail: min(tail.size, most)))
+
+    @property
+    def _name_lists(self) -> LRUCache[bytes, bytes]:
+        return self._db.cache("name lists", lambda: LRUCache(CACHED_LIST_BYTES_MAX, len))
 
     async def owners(self, revision: int) -> list[int]:
         """Return the objects that have a tail."""

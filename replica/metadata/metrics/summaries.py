@@ -23,7 +23,7 @@ from replica.client import Delete, KeyValue, Put
 from replica.metadata.arguments import as_tuple, id_of
 from replica.metadata.batching import map_concurrently
 from replica.metadata.metrics.columns import by_step
-from replica.metadata.metrics.rows import Row, Tail, TailReader
+from replica.metadata.metrics.rows import Row, TailReader
 from replica.metadata.metrics.tail_summaries import TailSummaryStore
 from replica.metadata.model import MetricSummary, Point, Ref
 from replica.metadata.results import Summaries
@@ -150,21 +150,6 @@ def collect_rows(
         summary = add_points(summary, name, points, rows[-1].revision, from_mlflow=from_mlflow)
         collected += points
     return summary, collected
-
-
-def extend_summaries(summaries: Sequence[WriterSummary], rows: Sequence[Row]) -> list[WriterSummary]:
-    """Extend an object's result of `SummaryStore.read` by its later rows."""
-    added, extended = Tail(rows), list(summaries)
-    positions = {summary.name: at for at, summary in enumerate(summaries)}
-    for name in added.names:
-        at = positions.get(name)
-        summary = add_rows(None if at is None else extended[at], name, added.rows_of(name, 0))
-        assert summary is not None
-        if at is None:
-            extended.append(summary)
-        else:
-            extended[at] = summary
-    return sorted(extended, key=attrgetter("name"))
 
 
 def watermark_of(merged: KeyValue | None) -> int:

@@ -63,8 +63,11 @@ class TailSummaryStore(Generic[S]):
     ) -> None:
         self._db, self._keys = db, db.keys
         self._tails, self._kind, self._add_rows = tails, kind, add_rows
+
+    @property
+    def _cache(self) -> LRUCache[int, TailSummary[S]]:
         most = CACHED_SUMMARIES_MAX
-        self._cache = LRUCache[int, TailSummary[S]](most, lambda summary: min(len(summary.metrics), most))
+        return self._db.cache("tail summaries", lambda: LRUCache(most, lambda summary: min(len(summary.metrics), most)))
 
     def width(self, owner: int) -> int:
         """Return the number of metrics in an object's tail when this client last summarized it, or 0."""

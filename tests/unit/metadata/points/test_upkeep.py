@@ -9,7 +9,7 @@ import pytest
 from replica.metadata import AsyncMetadata, Point
 from replica.metadata.check import check
 from replica.metadata.metrics import merger, tail_summaries
-from replica.metadata.metrics.summaries import WriterSummary, combine, extend_summaries, latest_points
+from replica.metadata.metrics.summaries import WriterSummary
 from replica.metadata.metrics.tail_summaries import decode_tail_summary
 from replica.metadata.mlflow import MlflowStore
 from replica.metadata.mlflow.entities import Metric
@@ -90,18 +90,6 @@ async def test_summaries_are_exact_with_several_writers_merges_and_resumes(md, s
     for client in ranks:
         await client.backend.merger.wait()
     assert sum(client.backend.merger.counts.summaries for client in (md, *ranks)) >= 3
-
-
-async def test_summaries_can_be_extended_by_the_rows_of_a_watch(md):
-    (run, upload), summaries = await writer_of(md, "mlflow"), md.backend.summaries
-    await upload(5, {"a": 1.0})
-    (before,) = await summaries.read([run], None, await md.revision())
-    await upload(3, {"a": -1.0, "b": 2.0})
-    revision = await md.revision()
-    rows = await summaries.tails.decode(await stored(md, md.keys.rows), revision)
-    (expected,), extended = await summaries.read([run], None, revision), extend_summaries(before, rows)
-    assert (combine(extended), latest_points(extended)) == (combine(expected), latest_points(expected))
-    assert {row.owner for row in rows} == {run}
 
 
 @pytest.mark.usefixtures("often")
