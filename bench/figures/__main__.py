@@ -21,6 +21,9 @@ from bench.results import ResultsError
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 
+_names = click.argument(
+    "names", nargs=-1, metavar="[NAME]...", type=click.Choice([measurement.name for measurement in PLAN])
+)
 _into = click.option(
     "--into",
     type=click.Path(file_okay=False, path_type=Path),
@@ -44,13 +47,13 @@ def list_command() -> None:
 
 
 @figures.command()
-@click.argument("names", nargs=-1, metavar="[NAME]...", type=click.Choice([measurement.name for measurement in PLAN]))
+@_names
 @click.option("--mlflow", default="", metavar="PYTHON", help="An environment of this Python with MLflow and psycopg2.")
 @click.option("--resume", is_flag=True, help="Skip the measurements that have a successful result.")
 @_into
 @_trial
 def run(names: tuple[str, ...], mlflow: str, resume: bool, into: Path, trial: bool) -> None:
-    """Take all measurements, or the named ones, and render the pages."""
+    """Take all measurements, or the named ones, and rewrite their tables."""
     directory = _directory(into, trial=trial)
     done = {name for name, saved in read_saved(directory).items() if resume and not saved.record.error}
     wanted = {*(names or (measurement.name for measurement in PLAN))} - done
@@ -65,16 +68,17 @@ def run(names: tuple[str, ...], mlflow: str, resume: bool, into: Path, trial: bo
         trial=trial,
     )
     failed = runner.run([measurement for measurement in PLAN if measurement.name in wanted])
-    _render(directory, trial=trial, failed=failed)
+    _render(directory, names, trial=trial, failed=failed)
 
 
 @figures.command()
+@_names
 @click.option("--mixed", is_flag=True, help="Accept results of several commits or machines, and say so on the page.")
 @_into
 @_trial
-def render(mixed: bool, into: Path, trial: bool) -> None:
-    """Rewrite the marked regions and the pictures from saved results."""
-    _render(_directory(into, trial=trial), trial=trial, mixed=mixed)
+def render(names: tuple[str, ...], mixed: bool, into: Path, trial: bool) -> None:
+    """Rewrite the marked regions and the pictures from saved results: all, or those of the named measurements."""
+    _render(_directory(into, trial=trial), names, trial=trial, mixed=mixed)
 
 
 @figures.command()
@@ -88,9 +92,11 @@ def _directory(into: Path, *, trial: bool) -> Path:
     return Path(f"{into.resolve()}-trial") if trial else into.resolve()
 
 
-def _render(directory: Path, *, trial: bool, mixed: bool = False, failed: Sequence[str] = ()) -> None:
+def _render(
+    directory: Path, names: Sequence[str], *, trial: bool, mixed: bool = False, failed: Sequence[str] = ()
+) -> None:
     target = directory / "preview" if trial else ROOT
-    problems = pages.render(read_saved(directory), ROOT, target, mixed=mixed or trial)
+    problems = pages.render(read_saved(directory), ROOT, target, mixed=mixed or trial, only=names)
     click.echo(f"wrote the pages under {target}")
     if problems or failed:
         raise FiguresError("; ".join([*(f"{name} failed" for name in failed), *problems]))

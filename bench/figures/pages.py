@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 from typing import Final, TypeVar
 
 from bench.figures import micro_tables, plots, suite_tables
 from bench.figures.conditions import FiguresError
 from bench.figures.markdown import fill_regions, numbers, table
+from bench.figures.plan import PLAN
 from bench.figures.saved import Saved
 
 PAGES: Final = ("README.md", "docs/reference/performance.md", "docs/reference/study.md")
@@ -57,16 +58,21 @@ SOURCES: Final = {
 _Content = TypeVar("_Content")
 
 
-def render(saved: Mapping[str, Saved], root: Path, target: Path, *, mixed: bool = False) -> list[str]:
+def render(
+    saved: Mapping[str, Saved], root: Path, target: Path, *, mixed: bool = False, only: Collection[str] = ()
+) -> list[str]:
     """Write the pages of the checkout ``root`` under ``target``, and return what could not be rendered.
 
-    A region without a usable measurement says so: it never keeps the figures of an earlier run.
+    A region without a usable measurement says so: it never keeps the figures of an earlier run. With ``only``,
+    just the regions that show those measurements are rewritten, and each says when and where it was measured.
     """
     if not saved:
         raise FiguresError("there are no saved results; run `make figures`, or name their directory with --into")
     if target == root and any(result.record.trial for result in saved.values()):
         raise FiguresError("these are results of a trial, which stay out of the manual; pass --trial")
-    regions = {"provenance": _provenance(saved, mixed=mixed)}
+    if len(saved) == len(PLAN) and len({(each.record.commit, each.record.platform) for each in saved.values()}) == 1:
+        only = ()  # one statement of origin covers the whole page
+    regions = {} if only else {"provenance": _provenance(saved, mixed=mixed)}
     problems: list[str] = []
 
     def attempt(name: str, build: Callable[..., _Content]) -> _Content | None:
@@ -82,13 +88,21 @@ def render(saved: Mapping[str, Saved], root: Path, target: Path, *, mixed: bool 
 
     others: dict[str, Callable[..., str]] = {"headline": _headline, "failover": _failover, "summary": _summary}
     for name, build in (TABLES | others).items():
+        sources = SOURCES.get(name, (name,))
+        if only and not any(source in only for source in sources):
+            continue
+        if only and (missing := [source for source in sources if source not in saved]):
+            problems.append(f"the region {name} keeps its earlier figures: it also needs {', '.join(missing)}")
+            continue
         text = attempt(name, build)
         if text and name in TABLES:
-            commands = "\n".join(saved[source].record.command for source in SOURCES.get(name, (name,)))
+            commands = "\n".join(saved[source].record.command for source in sources)
             text += f"\n\n```sh\n{commands}\n```"
+            if only:
+                text += "\n\n" + _provenance({source: saved[source] for source in sources}, mixed=True)
         regions[name] = text or NOT_MEASURED
     for path, (draw, source) in PICTURES.items():
-        if picture := attempt(source, draw):
+        if (not only or source in only) and (picture := attempt(source, draw)):
             _write(target / path, picture)
     write_regions(regions, root, target)
     return list(dict.fromkeys(problems))

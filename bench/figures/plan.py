@@ -57,7 +57,7 @@ PLAN: Final = (
     ),
     _mlflow("mlflow", 80, "mlflow --runs 10000 --repetitions 7"),
     Measurement(
-        "etcd", 230, _suite("gateway", "page", "count", "get", "cas", "put") + " --seconds 1.5", _ONCE, ("etcd", "Go")
+        "etcd", 300, _suite("gateway", "page", "count", "get", "cas", "put"), "--repetitions 2", ("etcd", "Go")
     ),
     Measurement("own-client", 130, _suite(_OWN_SUITE, "own-client"), _SHORT, ("etcd",)),
     Measurement(
@@ -84,7 +84,10 @@ PLAN: Final = (
     Measurement("tls", 50, f"{_MICRO}micro_tls --tokens --seconds 1.5 --repetitions 6 --json", _ONCE),
     Measurement("authorization", 35, f"{_MICRO}micro_auth --json", "--pairs 8"),
     Measurement(
-        "watches", 60, f"{_MICRO}micro_watch --seconds 2 --repetitions 4 --json", f"{_ONCE} --watchers 20 --leases 100"
+        "watches",
+        130,
+        f"{_MICRO}micro_watch --seconds 1 --repetitions 12 --json",
+        f"{_ONCE} --watchers 20 --leases 100",
     ),
     Measurement(
         "switch",

@@ -19,8 +19,12 @@ _SHAPERS: Final = {"transport": "in the transports of replicas and clients, not 
 
 
 def points_at(view: ExperimentView, value: Scalar) -> dict[str, PointView]:
-    """Return the points at one load, by the kind of target."""
-    return {point.deployment.target: point for point in view.points if point.value == value}
+    """Return the points at one load, by the kind of target. A second cluster of one kind is the ``control``."""
+    return {
+        "control" if point.label.startswith("control") else point.deployment.target: point
+        for point in view.points
+        if point.value == value
+    }
 
 
 def throughput_ratio(point: PointView, baseline: PointView) -> str:
@@ -29,8 +33,8 @@ def throughput_ratio(point: PointView, baseline: PointView) -> str:
 
 
 def like_for_like(saved: Saved) -> str:
-    """Tabulate etcd's client on both systems."""
-    rows = []
+    """Tabulate etcd's client on both systems, and the control."""
+    rows, controls = [], []
     for view in saved.experiments:
         for callers in view.values:
             points = points_at(view, callers)
@@ -39,7 +43,11 @@ def like_for_like(saved: Saved) -> str:
             cpu = numbers(*(point.cpu_us(generator=False) for point in both))
             memory = numbers(*(point.memory_mb for point in both))
             rows.append((view.title, callers, rates, throughput_ratio(*both), cpu, memory, verdict(*both)))
-    return table(("request", "callers", "Synod, etcd: requests/s", "ratio", "server CPU µs", "MB", "verdict"), rows)
+            if control := points.get("control"):
+                controls.append((view.title, callers, throughput_ratio(control, points["etcd"]), verdict(control)))
+    text = table(("request", "callers", "Synod, etcd: requests/s", "ratio", "server CPU µs", "MB", "verdict"), rows)
+    header = ("control: a second etcd cluster beside the first", "callers", "ratio", "verdict")
+    return f"{text}\n\n{table(header, controls)}" if controls else text
 
 
 def own_client(saved: Saved) -> str:

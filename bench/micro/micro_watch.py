@@ -1,9 +1,10 @@
 """Benchmark of the overhead that watches and leases impose on writers.
 
 ``python -m bench.micro.micro_watch [--in-flight 64] [--watchers 1000] [--streams 10] [--leases 10000] [--seconds 4]
-[--repetitions 3] [--json]`` starts three replicas and interleaves three conditions: no background load; watches on the
-written prefix, in a process that discards the events; and leases that another process renews three times per ``--ttl``.
-It also reports the watch events delivered (revisions times watches) and the renewals acknowledged.
+[--repetitions 3] [--json]`` starts three replicas and interleaves four conditions: no background load; watches on the
+written prefix, in a process that discards the events; leases that another process renews three times per ``--ttl``; and
+no background load again, as a control. It also reports the watch events delivered (revisions times watches) and the
+renewals acknowledged. With a multiple of four repetitions, no condition gains from its place in the order.
 
 The background processes share this machine; compare within one run.
 """
@@ -31,6 +32,11 @@ from replica.kv.operations import prefix_end
 from replica.wire.typed import WIRE_VERSION, ClientFrame, Hello, Watch
 
 PREFIX: Final = b"watched/"
+ORDERS: Final = ((0, 1, 3, 2), (1, 2, 0, 3), (2, 3, 1, 0), (3, 0, 2, 1))
+"""A balanced Latin square: each condition takes each position once, and follows each other condition once. The store
+grows from run to run, and a run inherits work from the one before, such as the checkpoint of its revoked leases.
+"""
+
 _batches: Final = msgspec.msgpack.Decoder(list[msgspec.Raw])
 
 
@@ -169,10 +175,13 @@ def _measure(options: argparse.Namespace) -> None:
             f"{options.leases} leases of {options.ttl:g} s": (
                 "--beside", "keep", *shared, "--leases", str(options.leases), "--ttl", str(options.ttl),
             ),
+            "control: no background load": (),
         }  # fmt: skip
         result: dict[str, list[dict[str, float]]] = {name: [] for name in conditions}
-        for _ in range(options.repetitions):
-            for name, arguments in conditions.items():
+        put_load(cluster, options.in_flight, options.seconds, options.value_bytes, prefix=PREFIX)  # a new store is cold
+        for repetition in range(options.repetitions):
+            for index in ORDERS[repetition % len(ORDERS)]:
+                name, arguments = list(conditions.items())[index]
                 beside = BackgroundLoad(*arguments) if arguments else None
                 measured = put_load(cluster, options.in_flight, options.seconds, options.value_bytes, prefix=PREFIX)
                 result[name].append(measured | (beside.end() if beside is not None else {}))

@@ -190,7 +190,12 @@ def _spawn(command: list[str], source: int, sink: int) -> int:
     try:
         return os.posix_spawn(command[0], command, _environment(), file_actions=files, setsid=True)
     except NotImplementedError:  # a Python that was built against an old C library, as conda's is
-        return os.posix_spawn(command[0], command, _environment(), file_actions=files, setpgroup=0)
+        # A process group would not do: Linux shares CPU time among sessions first, which would change benchmarks.
+        child = subprocess.Popen(
+            command, stdin=source, stdout=sink, stderr=sink, env=_environment(), start_new_session=True
+        )
+        child.returncode = 0  # so that `subprocess` neither warns about it nor waits for it
+        return child.pid
 
 
 def _environment() -> dict[str, str]:

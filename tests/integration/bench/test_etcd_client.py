@@ -37,6 +37,18 @@ def test_without_go_the_suite_skips_its_experiments_and_runs_the_rest(monkeypatc
     assert skipped == {"page", "count", "get", "cas", "put"}
 
 
+def test_short_runs_alternate_around_etcd_and_include_synods_checkpoints(monkeypatch):
+    monkeypatch.setattr("bench.runs.planning._skip_reason", lambda _plan, _target: "")
+    plans = plan_suite(load_suite("gateway")).plans
+    puts = [plan for plan in plans if plan.experiment.name == "put" and plan.point.value == 1]
+    synod, etcd, control, *second = (plan.label for plan in puts[:6])
+    assert second == [control, etcd, synod]
+    assert len(puts) == 3 * 12
+    assert len({plan.deployment for plan in puts}) == 3
+    longest_interval_s = 2 * puts[0].shape.node["storage"]["state_commit_ms"] / 1000
+    assert all(plan.load.warm_up_s + plan.load.seconds > longest_interval_s for plan in plans)
+
+
 @pytest.mark.parametrize(
     ("experiment", "message"),
     [

@@ -100,6 +100,19 @@ def test_trials_and_mixed_commits_stay_out_of_the_manual(checkout, tmp_path, cha
     assert (checkout / "README.md").read_text() == PAGE
 
 
+def test_one_measurement_of_another_commit_rewrites_only_its_own_table(checkout, tmp_path):
+    others = "<!-- figures: tls -->\nkept\n<!-- /figures -->\n<!-- figures: summary -->\nkept\n<!-- /figures -->\n"
+    (checkout / "README.md").write_text(PAGE + others)
+    save(tmp_path, "tls")
+    problems = pages.render(save(tmp_path, commit="def"), checkout, checkout, only=["keys"])
+    text = (checkout / "README.md").read_text()
+    assert "| `synod backup`, s | 4.25 |" in text
+    assert "at commit `def`" in text
+    assert text.endswith("<!-- figures: provenance -->\n<!-- /figures -->\nafter\n" + others)
+    [problem] = problems
+    assert problem.startswith("the region summary keeps its earlier figures: it also needs etcd")
+
+
 def test_an_unclosed_region_swallows_no_prose():
     page = PAGE.replace("<!-- /figures -->", "prose", 1)
     assert fill_regions(page, {"keys": "new"}) == page

@@ -374,6 +374,6 @@ def test_a_python_that_cannot_start_a_session_starts_replicas_in_a_group_of_thei
     replica = layout.replicas[0]
     driver.start(tmp_path, layout, replica)
     try:
-        assert os.getpgid(replica.process) == replica.process
+        assert os.getpgid(replica.process) == os.getsid(replica.process) == replica.process
     finally:
         driver.kill(tmp_path, replica)
