@@ -12,6 +12,7 @@ from bench.simulated.clients import SimulatedClient
 from bench.simulated.replica import SimulatedReplica
 from bench.suites.faults import Fault
 from replica.client.options import Options
+from replica.client.transport.failover import SILENCE_FIRST_S
 from replica.consensus.frontiers import reach
 from replica.consensus.interface import Event, ReplicaId
 from replica.driver.leader_placement import LeaderPlacement
@@ -104,13 +105,18 @@ class DiskWatchdog:
             server.coordinator.disk.sync_s = server.disk.stall_s
             policy.poll(DiskSample(server.disk.stall_s, server.disk.syncing, low_space=False))
             self._placement.poll()
-        server.available = (
-            policy.participation is not Participation.WITHDRAWN and server.disk.blocked_s < CLIENT_STALL_S
-        )
+        timeout_s = SILENCE_FIRST_S if server.disk.blocked_s and self._is_replaced() else CLIENT_STALL_S
+        server.available = policy.participation is not Participation.WITHDRAWN and server.disk.blocked_s < timeout_s
         if not server.available:
             for client in self._clients.values():
                 client.fail_over(server.replica, exactly_once=server.coordinator.capabilities.exactly_once)
         server.world.after(policy.poll_interval_s, self._poll)
+
+    def _is_replaced(self) -> bool:
+        """Return True if this replica still takes itself for the leader, and another names a successor."""
+        own = self._server.replica
+        leaders = {replica: each._server.coordinator.status().leader for replica, each in self._watchdogs.items()}
+        return leaders[own] == own and any(leader not in {None, own} for leader in leaders.values())
 
     def test_disk(self) -> None:
         """Start an empty commit."""

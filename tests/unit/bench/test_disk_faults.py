@@ -33,6 +33,13 @@ def test_a_simulated_cluster_serves_again_while_one_disk_is_stalled(protocol, sy
     assert compare(cluster.replica_digests())[0]
 
 
+def test_simulated_clients_leave_a_blocked_leader_soon_after_the_election():
+    cluster = simulation(costs=Costs(sync_s=0.02), sync_mode="inline")
+    _, results, _ = load(cluster, MIXED, seconds=4.0, in_flight=2, faults=("0.5s hung-disk leader for 3.2s",))
+    start, end = longest_pause([result.measured for result in results], 0.5, 3.7)
+    assert 0.4 < end - start < 1.5
+
+
 def test_nothing_completes_while_all_simulated_disks_hang():
     cluster = simulation(costs=Costs(sync_s=0.02), sync_mode="thread")
     faults = ("0.5s hung-disk 1", "0.5s hung-disk 2", "0.5s hung-disk 3", "4.5s heal")
