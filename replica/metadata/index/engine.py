@@ -112,6 +112,7 @@ class DerivedIndex:
         The index authorizes nothing: ``db`` must have read ``revision`` for this request.
         """
         self.searches += 1
+        reason = ""
         try:
             for _ in range(ATTEMPTS):
                 generation = None
