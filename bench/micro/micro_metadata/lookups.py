@@ -14,7 +14,9 @@ from functools import partial
 from typing import Any, Final
 
 from bench.micro.micro_metadata import traces
-from bench.micro.micro_metadata.mlflow_api import START_MS, timing_table
+from bench.micro.micro_metadata.mlflow_api import timing_table
+
+START_MS: Final = 1_700_000_000_000
 
 REGISTERED_MODELS: Final = 20
 CALLS: Final = 3

@@ -11,7 +11,7 @@ from typing import Any, get_args
 from replica.metadata.backend import Backend
 from replica.metadata.index import Aspect, Partition, Projection, topics
 from replica.metadata.metrics.summaries import latest_points, point_order
-from replica.metadata.mlflow.models.entities import DatasetFilter, ModelStatus
+from replica.metadata.mlflow.models.entities import DatasetFilter, LoggedModel, ModelStatus
 from replica.metadata.mlflow.models.logged import LoggedModelStore
 from replica.metadata.mlflow.models.mapping import parse_series_name, to_logged_info
 from replica.metadata.model import Artifact, Point, is_deleted
@@ -30,6 +30,9 @@ class LoggedProjections:
         self._models = models
         self.active = Projection("logged model active", (Aspect.OBJECT,), self._load_active)
         """True, or None for a model that is deleted."""
+        aspects = (Aspect.OBJECT, Aspect.TAGS, Aspect.PARAMS, Aspect.METRICS, Aspect.EDGES)
+        self.model = Projection("logged model", aspects, self._load_models, LoggedModel)
+        """For the active models of a page."""
 
     def partition(self, experiment: int, number: int) -> Partition:
         """Return the members of an experiment that have the type with this number."""
@@ -58,6 +61,9 @@ class LoggedProjections:
         labels = [[(each.dataset_name, each.dataset_digest) for each in datasets] for datasets in filters]
         name = f"logged model metric {json.dumps([key, *labels])}"
         return Projection(name, (Aspect.METRICS,), partial(self._load_metric, key, filters))
+
+    async def _load_models(self, ids: Sequence[int], revision: int) -> list[LoggedModel]:
+        return await self._models.describe(await self._backend.assets.artifacts(ids, revision), revision)
 
     async def _load_active(self, ids: Sequence[int], revision: int) -> list[bool | None]:
         models = await self._backend.reader.read_stored(ids, revision)

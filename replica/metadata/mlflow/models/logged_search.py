@@ -105,13 +105,12 @@ class LoggedModelSearch:
             return [], None
         active = [each for each in experiments if each is not None and not is_deleted(each)]
 
-        async def read(view: View) -> tuple[list[int], str | None, int]:
+        async def read(view: View) -> tuple[list[LoggedModel], str | None]:
             page, following = await search_page(view, tests, keys, max_results, token)
-            return [entry.key for entry in page], following, view.revision
+            return await view.values(projections.model, page), following
 
         partitions = [projections.partition(each.id, typedef.number) for each in active]
-        ids, following, revision = await self._index.read(self._db, partitions, revision, read)
-        return await self._models.describe(await self._backend.assets.artifacts(ids, revision), revision), following
+        return await self._index.read(self._db, partitions, revision, read)
 
     def _sort_projection(self, order: ModelOrder, datasets: Sequence[DatasetFilter]) -> Projection:
         entity, dot, key = order.field_name.partition(".")

@@ -12,6 +12,7 @@ from replica.metadata.assets.renaming import RETIRED
 from replica.metadata.backend import Backend
 from replica.metadata.batching import map_concurrently
 from replica.metadata.index import Aspect, Cell, Projection
+from replica.metadata.mlflow.models.entities import ModelVersion
 from replica.metadata.mlflow.models.mapping import PROMPT_TAG, VersionDetails, details_of
 from replica.metadata.mlflow.models.reader import RegistryReader
 from replica.metadata.model import REGISTERED_MODEL_TYPE, Artifact, asset_name_of
@@ -67,6 +68,25 @@ class RegistryProjections:
         load = partial(self._load_details, field.key)
         return Projection(f"{name} {self._reader.locations.root}", (Aspect.OBJECT, Aspect.EDGES), load)
 
+    def version(self, renamed: Mapping[int, str]) -> Projection:
+        """Return the projection of whole versions, for those of a page."""
+        name, aspects = f"version {renamed} {self._reader.locations.root}", (Aspect.OBJECT, Aspect.TAGS, Aspect.EDGES)
+        return Projection(name, aspects, partial(self._load_versions, renamed), ModelVersion)
+
+    async def _load_versions(self, renamed: Mapping[int, str], ids: Sequence[int], revision: int) -> list[Cell]:
+        versions = await self._backend.assets.artifacts(ids, revision)
+        named = [(renamed.get(each.asset, asset_name_of(each)), each) for each in versions]
+        described = await self._reader.describe_versions(named, revision)
+        depends = await map_concurrently(partial(self._read_producers, revision=revision), versions)
+        return [Cell(each, depends=own) for each, own in zip(described, depends, strict=True)]
+
+    async def _read_producers(self, version: Artifact, revision: int) -> list[tuple[int, Aspect]]:
+        """Return the objects from which the run of a native version follows."""
+        if details_of(version, VersionDetails) is not None:
+            return []
+        runs = await self._db.read_ids(self._keys.edges_of(version.id, EdgeCode.PRODUCERS), revision)
+        return [(run, Aspect.OBJECT) for run in runs]
+
     async def _load_heads(self, field: Field, number: int, ids: Sequence[int], revision: int) -> list[Cell | None]:
         def to_cell(head: ModelHead) -> Cell:
             # A model may get its context late, and is joined to it only by name.
@@ -95,11 +115,10 @@ class RegistryProjections:
         async def load(version: Artifact | None) -> Cell | None:
             if version is None:
                 return None
-            details, runs = await self._reader.details(version, revision), []
-            if name == "run_id" and details_of(version, VersionDetails) is None:  # it follows from the lineage
-                runs = await self._db.read_ids(self._keys.edges_of(version.id, EdgeCode.PRODUCERS), revision)
-            value = details.run_id if name == "run_id" else details.source
-            return Cell(value, depends=[(run, Aspect.OBJECT) for run in runs])
+            details = await self._reader.details(version, revision)
+            if name == "run_id":
+                return Cell(details.run_id, depends=await self._read_producers(version, revision))
+            return Cell(details.source)
 
         return await map_concurrently(load, await self._indexed.read_versions(ids, revision))
 

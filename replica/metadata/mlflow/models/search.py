@@ -17,7 +17,7 @@ from replica.metadata.mlflow.models.mapping import PROMPT_TAG
 from replica.metadata.mlflow.models.reader import RegistryReader
 from replica.metadata.mlflow.models.registry_projections import KIND, PROMPT, RegistryProjections
 from replica.metadata.mlflow.paging import validate_max_results
-from replica.metadata.model import MODEL_TYPE, Asset, asset_name_of
+from replica.metadata.model import MODEL_TYPE, Asset
 from replica.metadata.query.indexed_models import IndexedModels
 from replica.metadata.query.syntax import LISTS, NUMERIC, Condition, Field, Order
 
@@ -104,17 +104,14 @@ class RegistrySearch:
             typedef = await self._backend.types.find_type("artifact", MODEL_TYPE, revision)
             partitions = [self._indexed.all_versions(typedef.number)] if typedef else []
 
-        async def read(view: View) -> tuple[list[int], str | None, dict[int, str], int]:
+        async def read(view: View) -> tuple[list[ModelVersion], str | None]:
             renamed = await self._projections.read_renamed(view.revision)
             tests = [(self._projections.of_version(each.field, renamed), each) for each in conditions]
             keys = [(self._projections.of_version(field, renamed), descending) for field, descending in orders]
             page, following = await search_page(view, tests, keys, max_results, token)
-            return [entry.key for entry in page], following, renamed, view.revision
+            return await view.values(self._projections.version(renamed), page), following
 
-        ids, following, renamed, revision = await self._index.read(self._db, partitions, revision, read)
-        versions = await self._backend.assets.artifacts(ids, revision)
-        named = [(renamed.get(each.asset, asset_name_of(each)), each) for each in versions]
-        return await self._reader.describe_versions(named, revision), following
+        return await self._index.read(self._db, partitions, revision, read)
 
 
 def _exact_name(conditions: Sequence[Condition]) -> str | None:

@@ -168,7 +168,7 @@ def root_tags(spans: Sequence[Span]) -> dict[str, str]:
 
 def usage_only(span: Span) -> Span:
     """Return a span without what `total_usage` ignores."""
-    attributes = {key: span.attributes[key] for key in (USAGE, SPAN_COST) if key in span.attributes}
+    attributes = {key: value for key, value in span.attributes.items() if key in {USAGE, SPAN_COST}}
     return Span(trace_id=b"", span_id=span.span_id, parent_span_id=span.parent_span_id, attributes=attributes)
 
 

@@ -144,8 +144,9 @@ class SpanIndex:
             await self._add_uploads(view, await view.run(partial(_finish, own)))
 
     async def _add_uploads(self, view: View, sources: Sequence[_Source]) -> None:
-        read = partial(asyncio.to_thread, self._traces.files.read_uploaded_spans)
-        found = zip(sources, await map_concurrently(read, [each.record for each in sources]), strict=True)
+        read = self._traces.files.read_uploaded_spans
+        files = await map_concurrently(lambda source: asyncio.to_thread(read, source.record), sources)
+        found = zip(sources, files, strict=True)
         if uploads := {source.entry: merge_spans(spans) for source, spans in found if spans is not None}:
             await view.run(partial(_forget_digests, list(uploads), _UNREAD))  # in case this is interrupted
             await self._write(view, uploads, replace=False)
