@@ -1,6 +1,7 @@
 """Checks which run each call of a trainer logs to: evaluations, further trainings, checkpoints and failures."""
 
 import os
+import pickle
 import signal
 import sys
 
@@ -53,6 +54,15 @@ def trainer(logger, epochs=2, **checkpoint):
     callbacks = [LearningRateMonitor("step"), ModelCheckpoint(save_last=True, **checkpoint)]
     quiet = {"enable_progress_bar": False, "enable_model_summary": False}
     return lightning.Trainer(logger=logger, max_epochs=epochs, log_every_n_steps=1, callbacks=callbacks, **quiet)
+
+
+def check_ranks_that_lightning_starts_itself():
+    logger = pickle.loads(pickle.dumps(SynodLogger("forked")))
+    forking = lightning.Trainer(logger=logger, max_epochs=1, log_every_n_steps=1, strategy="ddp_fork", devices=2)
+    forking.fit(Regression(), data)
+    forking.validate(Regression(), data)
+    (run,) = md.find("synod.run")
+    assert (run.name, run.state, steps(run), len(steps(run, "val_loss"))) == ("forked", "COMPLETE", [0, 1], 1)
 
 
 def check_an_evaluation_before_a_fit_and_a_second_fit():
@@ -113,6 +123,7 @@ def check_the_trainer_of_transformers():
 
 with pytest.raises(TypeError, match="experimnet"):
     SynodLogger(experimnet="typo")
+check_ranks_that_lightning_starts_itself()
 check_an_evaluation_before_a_fit_and_a_second_fit()
 check_a_resume_from_the_end_of_an_epoch(on_train_epoch_end=True)
 check_a_resume_from_the_end_of_an_epoch(on_train_epoch_end=False)

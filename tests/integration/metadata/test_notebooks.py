@@ -64,3 +64,17 @@ def test_pythons_prompt_is_closed(tmp_path, lines, expected):
 )
 def test_a_kernel_is_restarted(tmp_path, cells, expected):
     assert result_of(tmp_path, ["-c", KERNEL, *cells]) == expected
+
+
+@pytest.mark.slow
+def test_a_notebook_shows_the_link_and_its_output_is_captured(tmp_path, monkeypatch):
+    start = START.replace("True", "True, capture_output=True")
+    cells = [
+        "from IPython.utils.capture import capture_output",
+        f"with capture_output(stdout=False, stderr=False) as shown: {start}",
+        "print('in a later cell')",
+        """assert f'<a href="{run.url}"' in shown.outputs[0].data["text/html"]""",
+    ]
+    monkeypatch.setenv("SYNOD_ARTIFACTS", str(tmp_path / "artifacts"))
+    assert result_of(tmp_path, ["-c", KERNEL, *cells]) == COMPLETE
+    assert [file.read_text() for file in (tmp_path / "artifacts").rglob("*.log")] == ["in a later cell\n"]

@@ -128,3 +128,19 @@ async def test_overlapping_runs_capture_their_own_time_and_follow_adds_only_new_
     assert capsys.readouterr().out == "one\nafter\n"
     assert len(await md.find("synod.file")) == 2
     assert isinstance(outer.execution, synod.Execution)
+
+
+async def test_logs_come_back_from_a_backup(md, tmp_path, capsys):
+    with pytest.raises(MemoryError):  # noqa: PT012
+        async with md.execution("synod.run", capture_output=True) as run:
+            sys.stdout.write("loading\n")
+            raise MemoryError("batch")
+    before = await logs(md, run)
+    assert before.startswith(capsys.readouterr().out + "Traceback")
+    await md.backup(tmp_path / "backup")
+    await md.delete(run.id)
+    await md.gc(grace_s=0)
+    assert not list((tmp_path / "home").rglob("*.log"))
+    await md.restore(tmp_path / "backup")
+    (restored,) = await md.find("synod.run")
+    assert await logs(md, restored) == before
