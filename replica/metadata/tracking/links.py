@@ -12,6 +12,7 @@ from replica.client.errors import SynodError
 from replica.metadata.backend import Backend
 from replica.metadata.lifecycle.records import Header
 from replica.metadata.storage.artifact_root import CONSOLE_VARIABLE
+from replica.metadata.tracking.uncaught import ipython_shell
 from replica.output import html_text, printable
 from replica.teams import team_of_prefix
 
@@ -44,9 +45,8 @@ def announce(name: str | None, console: str, header: Header) -> None:
     """Show a run's link in a notebook or on a terminal. A job's log file gets nothing."""
     label, url = f"Synod run {printable(name)}" if name else "Synod run", run_url(console, header)
     hint = "" if console else " (start `synod console` to open it)"
-    shell = getattr(sys.modules.get("IPython"), "get_ipython", lambda: None)()
     with suppress(OSError, ValueError, AttributeError):  # standard error may be closed, or None
-        if hasattr(shell, "kernel"):
+        if hasattr(ipython_shell(), "kernel"):
             link = f'<a href="{html_text(url)}" target="_blank" rel="noopener">{html_text(url)}</a>'
             bundle = {"text/plain": f"{label}: {url}{hint}", "text/html": f"{html_text(label)}: {link}{hint}"}
             sys.modules["IPython.display"].display(bundle, raw=True)

@@ -18,6 +18,7 @@ from typing import IO, Any, Final, TypeAlias
 
 from replica.metadata.tracking import output_relay
 from replica.metadata.tracking.settings import logger
+from replica.metadata.tracking.uncaught import ipython_shell
 
 Listener: TypeAlias = Callable[[int, str], None]
 """Receives a number that identifies the stream, and text."""
@@ -37,7 +38,7 @@ class OutputTap:
         """A forked child keeps writing to its parent's relay, and leaves it to the parent."""
         self._lock = threading.RLock()
         self._listeners: tuple[Listener, ...] = ()
-        self._installed = ExitStack()
+        self._installed, self._wrappers = ExitStack(), ExitStack()
         self._relay: _RelayClient | None = None
 
     def add(self, listener: Listener) -> None:
@@ -78,6 +79,15 @@ class OutputTap:
                 self._installed.callback(self._relay.close)
             except (OSError, RuntimeError, subprocess.SubprocessError) as error:
                 logger.warning("only what Python prints is captured, because no process could be started: %s", error)
+        self._installed.callback(self._wrappers.close)
+        self._wrap_streams()
+        # IPython wraps the streams during each cell, and then removes all wrappers that the cell has added.
+        if (shell := ipython_shell()) is not None:
+            shell.events.register("pre_run_cell", self._wrap_streams)
+            self._installed.callback(shell.events.unregister, "pre_run_cell", self._wrap_streams)
+
+    def _wrap_streams(self, _cell: object = None) -> None:
+        self._wrappers.close()
         streams = {id(each): each for each in (sys.stdout, sys.stderr)}
         for stream in streams.values():
             if self._relay is None or _descriptor(stream) not in {1, 2}:
@@ -101,7 +111,7 @@ class OutputTap:
         with suppress(AttributeError):
             original, is_wrapped = stream.write, True
             stream.write = write
-            self._installed.callback(unwrap)
+            self._wrappers.callback(unwrap)
 
 
 class _RelayClient:

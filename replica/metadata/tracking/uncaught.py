@@ -29,7 +29,7 @@ class LastStatement:
     def track(self) -> None:
         """Start tracking, and disregard the exceptions so far."""
         self._earlier_error, self._cell = _last_reported(), None
-        shell = getattr(sys.modules.get("IPython"), "get_ipython", lambda: None)()
+        shell = ipython_shell()
         if shell is not None:
             if shell is not self._shell:
                 self._shell = shell
@@ -58,6 +58,11 @@ class LastStatement:
             empty_or_exit = _EXIT_NAMES.issuperset(code.co_names) and (code.co_names or code.co_consts == (None,))
             if code.co_filename.startswith(_PROMPT_FILES) and not empty_or_exit:
                 self._earlier_error = _last_reported()
+
+
+def ipython_shell() -> Any:
+    """Return the shell of an IPython session or a notebook, or None. Imports nothing."""
+    return getattr(sys.modules.get("IPython"), "get_ipython", lambda: None)()
 
 
 def _last_reported() -> BaseException | None:

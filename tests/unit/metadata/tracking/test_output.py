@@ -7,6 +7,7 @@ import sys
 import pytest
 
 import synod
+from replica.metadata.backup import api as backups
 from replica.metadata.tracking import output_text
 from replica.metadata.tracking.logs import LogReader, _lines_after
 from replica.metadata.tracking.output_text import OutputText
@@ -137,10 +138,10 @@ async def test_logs_come_back_from_a_backup(md, tmp_path, capsys):
             raise MemoryError("batch")
     before = await logs(md, run)
     assert before.startswith(capsys.readouterr().out + "Traceback")
-    await md.backup(tmp_path / "backup")
+    await backups.backup(md, tmp_path / "backup")
     await md.delete(run.id)
     await md.gc(grace_s=0)
     assert not list((tmp_path / "home").rglob("*.log"))
-    await md.restore(tmp_path / "backup")
+    await backups.restore(md, tmp_path / "backup")
     (restored,) = await md.find("synod.run")
     assert await logs(md, restored) == before
