@@ -164,7 +164,7 @@ def default_columns(available: Sequence[Column]) -> list[Column]:
 
 
 def offered_columns(available: Sequence[Column], shown: Sequence[Column]) -> list[Column]:
-    """Return the columns of the menu: the shown ones, then up to `OFFERED_MAX` of each namespace, if possible varying."""
+    """Return the columns of the menu: the shown ones, then up to `OFFERED_MAX` of each kind, preferably varying."""
     counts: Counter[str] = Counter()
     fields = set()
     for column in sorted(available, key=lambda each: not each.varies):

@@ -110,7 +110,7 @@ class TrainerRun:
         self._trainings += 1
 
     def _start(self, step: int | None, *, reopen: bool = False, **overrides: Any) -> SyncRun:
-        options = self.options | overrides | {"rank": self.rank, "step": step}
+        options: dict[str, Any] = self.options | overrides | {"rank": self.rank, "step": step}
         is_adopted, self._is_adopted = self._is_adopted, False
         is_own = self._last_run is not None or not (self._own_key or is_adopted)
         options["reopen"] = reopen or is_own or options.get("reopen", False)
@@ -156,7 +156,7 @@ class TrainerRun:
     def fail(self, error: BaseException) -> None:
         """End the run with an error. A process that has not started or joined it does so, to leave its traceback."""
         if self._run is None and isinstance(error, Exception):
-            overrides = {"exit_timeout_s": FAILURE_TIMEOUT_S} if self.rank else {}
+            overrides: dict[str, Any] = {"exit_timeout_s": FAILURE_TIMEOUT_S} if self.rank else {}
             try:
                 self._run = self._start(None, **overrides)
             except (WrongState, RunLost, InvalidValue) as problem:  # the training's own error matters more

@@ -16,6 +16,7 @@ from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from typing import IO, Any, Final, TypeAlias
 
+from replica.children import python_command
 from replica.metadata.tracking import output_relay
 from replica.metadata.tracking.settings import logger
 from replica.metadata.tracking.uncaught import ipython_shell
@@ -95,6 +96,7 @@ class OutputTap:
 
     def _wrap(self, stream: Any) -> None:
         """Change the object and not ``sys.stdout``, because logging handlers already refer to it."""
+        is_wrapped = True
 
         def write(text: str) -> Any:
             written = original(text)
@@ -109,7 +111,7 @@ class OutputTap:
                 stream.write = original
 
         with suppress(AttributeError):
-            original, is_wrapped = stream.write, True
+            original = stream.write
             stream.write = write
             self._wrappers.callback(unwrap)
 
@@ -128,7 +130,7 @@ class _RelayClient:
                 temporary.callback(os.close, descriptor)
             pairs = [(source, destination) for source, _, destination in channels]
             self._process = subprocess.Popen(
-                [sys.executable, "-I", "-S", output_relay.__file__, *(f"{one}:{other}" for one, other in pairs)],
+                python_command("-I", "-S", output_relay.__file__, *(f"{one}:{other}" for one, other in pairs)),
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=subprocess.DEVNULL,
