@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from replica.simulation import Controls, InvariantChecker, Plan, Report
     from replica.simulation.environment.timeline import Timeline
 
-FAULT_PROFILES: Final = ("all", "switches", "recoverable", "crashes", "network", "none")
+FAULT_PROFILES: Final = ("all", "switches", "sessions", "recoverable", "crashes", "network", "none")
 
 COVERAGE_RUNS: Final = 200
 """With at least this many runs, a scenario that was never covered fails the command."""

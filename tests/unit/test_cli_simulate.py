@@ -9,16 +9,22 @@ import pytest
 from click.testing import CliRunner
 
 from replica.cli import main
+from replica.cli.simulate import FAULT_PROFILES
 from replica.consensus.epaxos.planted import planted
 from replica.consensus.registry import BUILT_IN, find_protocol
 from replica.simulation import Controls, SimulationFailure, run
 from replica.simulation.invariants.registry import default_checker_name
+from replica.simulation.plan import PROFILES
 from replica.simulation.replay import protocol_arguments, with_planted_bugs
 
 
 @pytest.fixture
 def synod():
     return lambda *arguments, **options: CliRunner().invoke(main, ["simulate", *arguments], **options)
+
+
+def test_every_fault_profile_can_be_chosen():
+    assert set(FAULT_PROFILES) == set(PROFILES)
 
 
 def test_clean_seeds_exit_with_zero_and_a_summary(synod):
