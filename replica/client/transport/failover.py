@@ -14,7 +14,6 @@ import asyncio
 import logging
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
 from typing import Final
 
 from replica.client.transport.background import spawn_background
@@ -28,10 +27,9 @@ logger = logging.getLogger("replica.client")
 SILENCE_FIRST_S: Final = 0.25
 """Silence after which the other replicas are asked. The shortest election takes 0.4 s by default."""
 
-SILENCE_MAX_S: Final = 1.0
 FALSE_ALARM_S: Final = 30.0
-"""A replica that responds after all doubles the silence, up to `SILENCE_MAX_S` and for this long. So the clients of a
-slow or distant leader do not keep opening connections to its followers.
+"""A replica that responds after all doubles the silence for this long. So however slow or distant a leader is, its
+clients soon stop opening connections to its followers, which would slow it further.
 """
 
 POLL_FIRST_S: Final = 0.1
@@ -128,7 +126,7 @@ class LeaderProbe:
         if self._silence_s() < self._threshold_s:
             if self._asking:
                 self._cancel()
-                self._threshold_s, self._raised_until = min(2 * self._threshold_s, SILENCE_MAX_S), now + FALSE_ALARM_S
+                self._threshold_s, self._raised_until = 2 * self._threshold_s, now + FALSE_ALARM_S
         elif self._endpoint and not self._asking:
             forwarded = bool(self._discovery.unreachable)  # then the replica at the endpoint is not the silent one
             others = [each for each in self._discovery.known if forwarded or each != self._endpoint]
@@ -155,13 +153,15 @@ class LeaderProbe:
             address=self._discovery.unreachable or self._endpoint,
         )
         holding = getattr(self._port, "await_successor", None)
-        query = partial(self._port.status, endpoint) if holding is None else partial(holding, endpoint, silent)
+        # The reply is held while this replica leads. Naming a silent follower would bring it back at once.
+        leader = silent.replica and (self._welcome.leader or silent.replica)
         interval_s = POLL_FIRST_S
         with suppress(TimeoutError):
             async with asyncio.timeout(self._stall_s):
                 while self._silence_s():
                     try:
-                        status = await query()
+                        awaited = SilentReplica(replica=leader, address=silent.address)
+                        status = await (self._port.status(endpoint) if holding is None else holding(endpoint, awaited))
                     except Exception as error:  # noqa: BLE001 - ports are plug-ins, and ``stall_s`` still applies
                         logger.debug("%s did not name a leader: %s", endpoint, error)
                         interval_s *= 2
@@ -170,6 +170,8 @@ class LeaderProbe:
                             reason = f"no answer for {self._silence_s():.1f} s, and replica {status.leader} leads now"
                             self._leave(Reconnect(reason, endpoint, superseded=True))
                             return
+                        if status.leader and not is_stale(status, self._welcome, self._view.revision):
+                            leader = status.leader
                     await asyncio.sleep(interval_s)
                     interval_s *= POLL_GROWTH
 

@@ -9,7 +9,7 @@ import pytest
 from replica.client import MaybeCommitted, Unavailable
 from replica.client.options import make_options
 from replica.client.store import AsyncStore, count_failovers
-from replica.client.transport.failover import compare_ballots
+from replica.client.transport.failover import FALSE_ALARM_S, compare_ballots
 from replica.node.leader.changes import HOLD_S, LeaderChanges
 from replica.wire.typed import ServerFrame, SilentReplica, StatusReply, WatchNews
 from tests.support.doubles import ClusterDouble, DoublePort, StreamDouble
@@ -202,14 +202,14 @@ async def test_silence_is_noticed_after_a_sweep_between_a_response_and_the_next_
 
 
 @both_releases
-@pytest.mark.parametrize(("latency_s", "probes"), [(0.2, 0), (0.4, 1), (0.9, 2)])
+@pytest.mark.parametrize(("latency_s", "probes"), [(0.2, 0), (0.4, 1), (0.9, 2), (1.4, 3), (2.5, 4)])
 @in_virtual_time
 async def test_a_slow_leader_is_kept_and_its_followers_are_soon_left_alone(current_release, latency_s, probes):
     cluster = Cluster(current_release=current_release)
     async with cluster.connect() as store:
         await store.put("key", "value")
         cluster.latency_s = latency_s
-        for _ in range(20):
+        for _ in range(min(20, int(FALSE_ALARM_S / latency_s))):
             await store.put("key", "value")
         assert cluster.attempts == ["replica-1"]
         assert count_failovers(store) == (0, probes)
@@ -278,6 +278,18 @@ async def test_a_watch_leaves_a_silent_replica_and_resumes(current_release, repl
         (_, (moved_to, revision)) = cluster.watched_at
         assert moved_to != replica
         assert revision == 7
+    if current_release:
+        assert len(cluster.queries) == 2, "each other replica holds one query"
+
+
+@in_virtual_time
+async def test_a_silent_follower_that_has_become_the_leader_does_not_make_its_clients_poll():
+    cluster = Cluster(seeds=["replica-3"])
+    async with cluster.connect() as store, store.watch("key"):
+        cluster.elect(3)
+        cluster.paused.add(3)
+        await asyncio.sleep(STALL_S)
+        assert sorted(cluster.queries) == ["replica-1", "replica-1", "replica-2", "replica-2"]
 
 
 @in_virtual_time
