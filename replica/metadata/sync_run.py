@@ -97,8 +97,11 @@ class SyncRun:
     @overload
     def log(self, step: int, values: Mapping[str, Any]) -> None: ...
     def log(self, step: Any = None, values: Any = None, /, **named: Any) -> None:  # type: ignore[misc]
-        if type(step) is int and not named:  # saves a call in the training loop
+        # The usual forms are tested first: each saves four calls in the training loop.
+        if type(step) is int and not named:
             self._started.record_points(step, values)
+        elif type(step) is dict and values is None and [*named] in ([], ["step"]):
+            self._started._record(step, named["step"] if named else None, media=True)
         else:
             self._started._log(step, values, named)
 
