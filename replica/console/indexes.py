@@ -7,6 +7,7 @@ import hashlib
 from typing import Final
 from weakref import WeakValueDictionary
 
+from replica import __version__
 from replica.client.port import scheme_of
 from replica.metadata.index import DerivedIndex
 from replica.metadata.index.feed import Statistics
@@ -35,7 +36,9 @@ class IndexPool:
         if (index := self._indexes.get(prefix)) is None:
             name = hashlib.sha256(f"{self._endpoints}\0{prefix}".encode()).hexdigest()[:16]
             stem = None if scheme_of(self._endpoints) == "memory" else home() / "index" / name
-            index = DerivedIndex(stem, follow=True, statistics=self.statistics, cache_bytes=self._cache_bytes)
+            index = DerivedIndex(
+                stem, release=__version__, follow=True, statistics=self.statistics, cache_bytes=self._cache_bytes
+            )
             self._indexes[prefix] = index
         return index
 

@@ -73,6 +73,7 @@ class DerivedIndex:
 
     Args:
         stem: the path of its file, without a suffix. By default the file is temporary.
+        release: the program's version. The file of another is not trusted.
         follow: keep up with the store in the background, until `close`. Otherwise each search catches up.
         cache_bytes: returns the current limit of its page cache.
     """
@@ -81,6 +82,7 @@ class DerivedIndex:
         self,
         stem: Path | None = None,
         *,
+        release: str = "",
         follow: bool = False,
         statistics: Statistics | None = None,
         cache_bytes: Callable[[], int] = lambda: CACHE_BYTES,
@@ -91,7 +93,7 @@ class DerivedIndex:
         self.searches = 0
         """The number in progress."""
         self.size_bytes = 0
-        self._stem, self._follow = stem, follow
+        self._stem, self._release, self._follow = stem, release, follow
         self._cache_bytes = cache_bytes
         self._generation: _Generation | None = None
         self._opening = asyncio.Lock()
@@ -170,7 +172,7 @@ class DerivedIndex:
     async def _open(self, db: Database, revision: int) -> _Generation:
         async with self._opening:
             if self._generation is None:
-                file = SqlFile(self._stem)
+                file = SqlFile(self._stem, self._release)
                 file.cache_bytes = self._cache_bytes()
                 try:
                     await file.run(drop_scratch)

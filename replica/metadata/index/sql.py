@@ -22,7 +22,6 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from replica import __version__
 from replica.metadata.index.schema import FORMAT, SCHEMA
 
 T = TypeVar("T")
@@ -35,7 +34,6 @@ CACHE_BYTES: Final = 8 << 20
 INSERTED_ROWS: Final = (128, 16, 1)
 """Rows in one statement. There are few sizes, because each is compiled and cached."""
 
-_VERSION: Final = zlib.crc32(f"{__version__} {FORMAT} {SCHEMA}".encode()) >> 1
 _DAMAGE: Final = frozenset({sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB})
 _DISK_FAILURES: Final = frozenset(
     {sqlite3.SQLITE_IOERR, sqlite3.SQLITE_FULL, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_READONLY}
@@ -58,9 +56,11 @@ class SqlFile:
     Args:
         stem: the file's path without a suffix, or None for a temporary file. SQLite's exclusive lock keeps other
             processes out, and each of those takes the next free number.
+        release: a file that another release wrote is emptied.
     """
 
-    def __init__(self, stem: Path | None) -> None:
+    def __init__(self, stem: Path | None, release: str) -> None:
+        self._version = zlib.crc32(f"{release} {FORMAT} {SCHEMA}".encode()) >> 1
         self.cache_bytes = CACHE_BYTES
         self._stem = stem
         self._path: Path | None = None
@@ -144,7 +144,7 @@ class SqlFile:
                 connection = self._open_file(self._stem)
             except (OSError, sqlite3.Error) as error:
                 _LOG.warning("the search index will be temporary: cannot use %s (%s)", self._stem.parent, error)
-        self._connection = connection = connection or _connect("")
+        self._connection = connection = connection or _connect("", self._version)
         weakref.finalize(self, connection.close)
         return connection
 
@@ -154,7 +154,7 @@ class SqlFile:
         for number in range(FILES_MAX):
             path = stem.with_name(f"{stem.name}.{number}.sqlite")
             try:
-                connection = _connect_or_replace(path)
+                connection = _connect_or_replace(path, self._version)
             except sqlite3.OperationalError as error:
                 if _code_of(error) != sqlite3.SQLITE_BUSY:
                     raise
@@ -164,30 +164,30 @@ class SqlFile:
         return None
 
 
-def _connect_or_replace(path: Path) -> sqlite3.Connection:
+def _connect_or_replace(path: Path, version: int) -> sqlite3.Connection:
     # An existing file is not opened here: closing any descriptor of a file releases the process's locks on it.
     with suppress(FileExistsError):
         os.close(os.open(path, os.O_CREAT | os.O_EXCL, 0o600))
     try:
-        return _connect(str(path))
+        return _connect(str(path), version)
     except (IndexLost, sqlite3.DatabaseError) as error:
         if isinstance(error, sqlite3.Error) and _code_of(error) not in _DAMAGE:
             raise
     _delete(path)
     path.touch(0o600, exist_ok=False)
-    return _connect(str(path))
+    return _connect(str(path), version)
 
 
-def _connect(path: str) -> sqlite3.Connection:
+def _connect(path: str, version: int) -> sqlite3.Connection:
     connection = sqlite3.connect(path, timeout=0, isolation_level=None, check_same_thread=False)
     try:
         connection.executescript(
             "PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL;"
             "PRAGMA journal_size_limit = 16777216; PRAGMA foreign_keys = ON; BEGIN EXCLUSIVE; COMMIT;"
         )
-        if not (version := scalar(connection, "PRAGMA user_version")):
-            connection.executescript(f"BEGIN; {SCHEMA} PRAGMA user_version = {_VERSION}; COMMIT;")
-        elif version != _VERSION:
+        if not (found := scalar(connection, "PRAGMA user_version")):
+            connection.executescript(f"BEGIN; {SCHEMA} PRAGMA user_version = {version}; COMMIT;")
+        elif found != version:
             raise IndexLost("another release wrote it")
     except BaseException:
         connection.close()

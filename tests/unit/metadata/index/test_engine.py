@@ -248,3 +248,14 @@ async def test_sqlite_does_no_more_work_for_ten_times_the_other_entries(site):
         await search(step)
         work.append(len(steps))
     assert 0 < work[1] < 1.3 * work[0]
+
+
+async def test_the_file_of_another_release_is_emptied(site):
+    await site.add_run(site.ours, "a")
+    loads = []
+    for release in "112":
+        index = engine.DerivedIndex(site.directory / "store", release=release)
+        assert await names(site.console(index=index), site.ours) == ["a"]
+        await index.close()
+        loads.append(bool(index.statistics.search_loads))
+    assert loads == [True, False, True]
