@@ -104,13 +104,15 @@ class Sweeper:
         async with db.store.lease(LOCK_TTL_S) as lease:
             if not await self._put(keys.sweep_lock, marked, lease.id):
                 return 0
+            merged = 0
             for owners in batched(idle[:most], merger.OBJECTS_AT_ONCE):
                 lease.check()
-                merged = await map_concurrently(self._merge, owners)
-                self._merger.counts.swept += sum(merged)
-            if most is None or len(idle) <= most or not any(merged):
+                count = sum(await map_concurrently(self._merge, owners))
+                self._merger.counts.swept += count
+                merged += count
+            if most is None or len(idle) <= most or not merged:
                 await self._put(keys.sweep_mark, marked)
-        return len(idle[:most])
+        return merged
 
     async def _put(self, key: bytes, marked: int, lease: int = 0) -> bool:
         """Write the time to the mark or the lock, unless the mark has been renewed or another process has the lock."""
