@@ -1,7 +1,8 @@
 """Benchmark searches of logged models, model versions and spans, against ``mlflow server`` with PostgreSQL.
 
 The requests are those of MLflow's UI, sent in alternating rounds. Each round first writes traces, so a search never
-meets an unchanged store. The first round builds the console's index, and is reported apart.
+meets an unchanged store. The first round builds the console's index, and is reported apart. So is the first count
+of spans in each round, for which the console reads the files of the new traces.
 """
 
 from __future__ import annotations
@@ -34,6 +35,7 @@ def _rest(method: str, route: str, fields: dict[str, Any], compared: str) -> tup
 
 _versions = partial(_rest, "GET", "2.0/mlflow/model-versions/search", compared="source")
 _chart = partial(_rest, "POST", "3.0/mlflow/traces/metrics", compared="COUNT")
+_COUNT_SPANS: Final = _chart({**_COUNT, "view_type": "SPANS", "metric_name": "span_count"})
 
 CASES: Final = {
     "best logged model": _rest("POST", "2.0/mlflow/logged-models/search", {"experiment_ids": ["0"], **_BEST}, "name"),
@@ -41,7 +43,8 @@ CASES: Final = {
     "newest 10 versions": _versions({"max_results": 10}),
     "10 registered models": _rest("GET", "2.0/mlflow/registered-models/search", {"max_results": 10}, "name"),
     "count traces": _chart({**_COUNT, "view_type": "TRACES", "metric_name": "trace_count"}),
-    "count spans": _chart({**_COUNT, "view_type": "SPANS", "metric_name": "span_count"}),
+    "count spans, 100 new": ("rest", 1, _COUNT_SPANS[2]),
+    "count spans": _COUNT_SPANS,
     "search a word": _rest(
         "POST", "3.0/mlflow/traces/search", {**_TRACES, "filter": "trace.text LIKE '%question7x%'"}, "trace_id"
     ),
