@@ -41,8 +41,12 @@ FEATURES = {
     "replica.datasets.content.file_store:_put": ("data", "datasets"),
     "replica.gateways.etcd.http1:": ("etcd", "etcd"),
     "replica.metadata.rendering.run_frame:to_run_frame": ("data", "tracking"),
+    "replica.metadata.tracking.images:_to_pixels": ("data", "media"),
+    "replica.metadata.tracking.images:to_array": ("data", "media"),
+    "replica.metadata.tracking.media:encode_histogram": ("data", "media"),
     "replica.metadata.transfer.mlflow.postgresql:": ("postgresql", "import"),
     "replica.metadata.transfer.parquet:": ("data", "import"),
+    "replica.metadata.transfer.tensorboard.events:": ("tensorboard", "media"),
 }
 """The same for code that only an option or a kind of input reaches."""
 
