@@ -16,7 +16,7 @@ from replica.metadata.index.ranks import rank_of
 from replica.metadata.index.sql import IndexLost, insert_rows, scalar, to_json
 
 PROJECTIONS_MAX: Final = 256
-"""Of one partition; more than one search can use. Beyond that, the least recently used is deleted."""
+"""Of one partition. Beyond that, the least recently used are deleted, except those of the current search."""
 
 _AMONG: Final = "id IN (SELECT value FROM json_each(?))"
 
@@ -40,10 +40,13 @@ def select_entries(connection: sqlite3.Connection, source: str, parameters: Sequ
 
 
 class CellTable:
-    """The cells of one projection in some partitions. Each method is a part of a transaction."""
+    """The cells of one projection in some partitions. Each method is a part of a transaction.
 
-    def __init__(self, projection: Projection, partitions: Iterable[int], revision: int) -> None:
-        self._projection, self._revision = projection, revision
+    ``in_use`` has the ids of the projections that must not be evicted.
+    """
+
+    def __init__(self, projection: Projection, partitions: Iterable[int], revision: int, in_use: Iterable[int]) -> None:
+        self._projection, self._revision, self._in_use = projection, revision, in_use
         self._id, self._partitions = id_of(projection), listed(partitions)
         self._aspects = listed([Aspect.ANY, *projection.aspects])
         self._is_outdated = (
@@ -60,10 +63,12 @@ class CellTable:
         added = f"SELECT id, {self._id}, 0, ? FROM partitions WHERE id IN {self._partitions}"
         if connection.execute(f"INSERT OR IGNORE INTO projections {added}", [now]).rowcount:
             oldest = connection.execute(
-                f"SELECT partition, projection, min(used) FROM projections WHERE partition IN {self._partitions}"
-                f" GROUP BY partition HAVING count(*) > {PROJECTIONS_MAX}"
+                "SELECT partition, projection FROM ("
+                " SELECT partition, projection, row_number() OVER (PARTITION BY partition ORDER BY used DESC) AS age"
+                f" FROM projections WHERE partition IN {self._partitions}"
+                f") WHERE age > {PROJECTIONS_MAX} AND projection NOT IN {listed(self._in_use)}"
             )
-            for partition, projection, _ in oldest.fetchall():
+            for partition, projection in oldest.fetchall():
                 for table in ("cells", "projections"):
                     connection.execute(
                         f"DELETE FROM {table} WHERE partition = ? AND projection = ?", [partition, projection]

@@ -16,10 +16,13 @@ _KEEP_LATEST = "ON CONFLICT (entry, aspect) DO UPDATE SET revision = max(revisio
 
 
 class ChangeSet(msgspec.Struct, frozen=True):
-    """The last revision at which each key changed in an aspect, or appeared under a topic."""
+    """The last revision at which each key changed in an aspect, or appeared under a topic, and of each topic's last
+    deletion.
+    """
 
     aspects: dict[tuple[Key, int], int] = {}
     candidates: dict[tuple[Key, str], int] = {}
+    deletions: dict[str, int] = {}
 
     def __len__(self) -> int:
         return len(self.aspects) + len(self.candidates)
@@ -35,6 +38,12 @@ class ChangeSet(msgspec.Struct, frozen=True):
                 " ON CONFLICT (key, partition) DO UPDATE SET pending = max(pending, excluded.pending)"
             )
             names += _finish(connection)
+        if self.deletions:
+            connection.executemany(
+                "UPDATE partitions SET removed = max(removed, ?)"
+                " WHERE id IN (SELECT partition FROM topics WHERE topic = ?)",
+                [(at, topic) for topic, at in self.deletions.items()],
+            )
         if self.aspects:
             insert_rows(connection, "INSERT INTO incoming", [(*key, at) for key, at in self.aspects.items()])
             connection.execute(
@@ -98,6 +107,8 @@ class ChangeParser:
                 changes.aspects[owner, aspect] = revision
                 for topic in self._topics(family, key, owner, created_or_deleted=event.item.version <= 1):
                     changes.candidates[owner, topic] = revision
+                    if event.deleted:
+                        changes.deletions[topic] = revision
             except ValueError:  # not a key of this store, but of one whose prefix begins with this one's
                 continue
 

@@ -39,6 +39,9 @@ REPLAYED_REVISIONS_MAX: Final = 1_000_000
 STALL_S: Final = 2.0
 """How long a search waits for a watch that reports nothing. A large search waits five times as long."""
 
+PROGRESS_TIMEOUT_S: Final = 0.5
+"""How long a search waits for an idle watch to report its position, before it counts the index as behind."""
+
 UPKEEP_INTERVAL_S: Final = 1.0
 UPKEEP_SHARE: Final = 0.2
 """The share of the time in which values may be reloaded in the background."""
@@ -142,11 +145,10 @@ class DerivedIndex:
             generation = await self._open(db, revision)
             if revision - generation.feed.position <= BEHIND_REVISIONS:
                 return False
-            await self._verify(generation.feed, db, revision)
+            return await self._verify(generation.feed, db, revision) > BEHIND_REVISIONS
         except IndexLost as error:
             await self._discard(generation, error)
             return False
-        return True
 
     async def holds(self, db: Database, partitions: Sequence[Partition]) -> bool:
         """Return True if the partitions have been listed, and the index is not far behind what ``db`` has seen."""
@@ -216,21 +218,23 @@ class DerivedIndex:
                 if self._follow:
                     self._note_use(partitions, view)
 
-    async def _verify(self, feed: Feed, db: Database, revision: int) -> None:
-        """Raise `IndexLost` unless the feed can lead to a revision."""
+    async def _verify(self, feed: Feed, db: Database, revision: int) -> int:
+        """Return by how many revisions the feed is behind. Raises `IndexLost` unless it can catch up."""
         await feed.verify(db)
         if revision - feed.position > REPLAYED_REVISIONS_MAX:
             raise IndexLost(f"it is {revision - feed.position} revisions behind")
         if self._follow:
             feed.start(db, revision)
+        if revision - feed.position > BEHIND_REVISIONS and feed.is_idle:
+            await feed.wait_for(db, revision, PROGRESS_TIMEOUT_S)
+        return revision - feed.position
 
     async def _catch_up(
         self, generation: _Generation, db: Database, partitions: Sequence[Partition], revision: int
     ) -> bool:
         """Record the changes up to a revision. Returns False if the search should not wait for that."""
         file, feed = generation
-        await self._verify(feed, db, revision)
-        behind = revision - feed.position
+        behind = await self._verify(feed, db, revision)
         if behind > BEHIND_REVISIONS or not await feed.wait_for(db, revision, STALL_S):
             size = sum(await file.run(partial(sizes_of, [each.name for each in partitions])))
             if size <= max(SMALL_ENTRIES, behind // REVISIONS_PER_ENTRY):

@@ -25,6 +25,8 @@ from replica.metadata.storage.database import Database
 REOPEN_AFTER_S: Final = 0.05
 """A reopened watch that reports nothing for so long is reopened again, at doubling intervals: its replica may lag."""
 
+IDLE_AFTER_S: Final = 0.05
+
 
 @dataclass(slots=True)
 class Statistics:
@@ -93,6 +95,12 @@ class Feed:
     def lender(self) -> Database | None:
         """The connection of the watch, while that runs."""
         return None if self._watching is None or self._watching.done() else self._lender
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether the watch has caught up and gone silent. Its position then lags only by writes to other prefixes."""
+        has_caught_up = self.lender is not None and self.position >= self._opened_for
+        return has_caught_up and time.monotonic() - self._active_at > IDLE_AFTER_S
 
     @property
     def needs_connection(self) -> bool:

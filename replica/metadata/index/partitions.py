@@ -118,9 +118,9 @@ def _resolve(
         f" WHERE {among}",
         inside,
     )
-    left, last, later = connection.execute(
-        "SELECT total(member), max(member * min(pending, :revision)),"
-        f" json_group_array(json_array(key, pending)) FILTER (WHERE pending > :revision) FROM {entries} WHERE {among}",
+    left, later = connection.execute(
+        "SELECT total(member), json_group_array(json_array(key, pending)) FILTER (WHERE pending > :revision)"
+        f" FROM {entries} WHERE {among}",
         outside,
     ).fetchall()[0]
     connection.execute(f"DELETE FROM {entries} WHERE {among}", outside)
@@ -129,7 +129,4 @@ def _resolve(
         "INSERT INTO entries (partition, key, member, pending)",
         [(partition, key, 0, pending) for key, pending in msgspec.json.decode(later)],
     )
-    connection.execute(
-        "UPDATE partitions SET size = size + ?, removed = max(removed, ?) WHERE id = ?",
-        [joined - int(left), last or 0, partition],
-    )
+    connection.execute("UPDATE partitions SET size = size + ? WHERE id = ?", [joined - int(left), partition])

@@ -11,7 +11,7 @@ SCHEMA: Final = """
 -- The position up to which the store's changes are recorded below.
 CREATE TABLE checkpoint (content BLOB NOT NULL);
 
--- `listed` is the revision of the first listing, and 0 before it. `removed` is that of the last loss of a member.
+-- `listed` is the revision of the first listing, and 0 before it. `removed` is that of the last deletion in a topic.
 CREATE TABLE partitions (
     id INTEGER PRIMARY KEY, name TEXT NOT NULL UNIQUE,
     listed INTEGER NOT NULL DEFAULT 0, removed INTEGER NOT NULL DEFAULT 0, size INTEGER NOT NULL DEFAULT 0, used REAL

@@ -11,11 +11,12 @@ import logging
 import os
 import sqlite3
 import threading
+import time
 import weakref
 import zlib
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import closing, suppress
 from itertools import chain
 from pathlib import Path
 from typing import Any, Final, TypeVar
@@ -28,6 +29,9 @@ T = TypeVar("T")
 
 FILES_MAX: Final = 16
 """Consoles that may keep an index of the same store in one directory. Further ones use temporary files."""
+
+ABANDONED_AFTER_S: Final = 30 * 86_400
+"""A file that is not open and has not been written for so long is deleted: its store or its address may be gone."""
 
 CACHE_BYTES: Final = 8 << 20
 
@@ -105,9 +109,9 @@ class SqlFile:
                 self._connection.close()
 
         with suppress(IndexLost):
-            closing = self._queue(close)
+            closed = self._queue(close)
             self._thread.shutdown(wait=False)
-            await asyncio.shield(closing)
+            await asyncio.shield(closed)
 
     def _queue(self, work: Callable[[], T]) -> asyncio.Future[T]:
         try:
@@ -160,6 +164,7 @@ class SqlFile:
                     raise
             else:
                 self._path = path
+                _delete_abandoned(stem.parent)
                 return connection
         return None
 
@@ -193,6 +198,16 @@ def _connect(path: str, version: int) -> sqlite3.Connection:
         connection.close()
         raise
     return connection
+
+
+def _delete_abandoned(directory: Path) -> None:
+    for path in directory.glob("*.sqlite"):
+        with suppress(OSError, sqlite3.Error):  # such as the lock of a console that has it open
+            written = max(each.stat().st_mtime for each in (path, Path(f"{path}-wal")) if each == path or each.exists())
+            if time.time() - written > ABANDONED_AFTER_S:
+                with closing(sqlite3.connect(path, timeout=0, isolation_level=None)) as connection:
+                    connection.executescript("PRAGMA locking_mode = EXCLUSIVE; BEGIN EXCLUSIVE; COMMIT;")
+                    _delete(path)
 
 
 def _delete(path: Path) -> None:

@@ -10,7 +10,7 @@ from itertools import compress
 from typing import Any, Final, TypeVar
 
 from replica.metadata.batching import batched
-from replica.metadata.index.cells import CellTable, listed, select_entries
+from replica.metadata.index.cells import CellTable, id_of, listed, select_entries
 from replica.metadata.index.changes import ChangeSet
 from replica.metadata.index.definitions import Aspect, Entry, Key, Projection
 from replica.metadata.index.ranks import CLASSES, UNORDERED, Rank, class_of, rank_of
@@ -41,6 +41,7 @@ class View:
         self.loads = 0
         """The number of values that were read from the store."""
         self._file, self._partitions, self._backlog = file, partitions, backlog
+        self._in_use: set[int] = set()
 
     async def run(self, job: Callable[[sqlite3.Connection], T]) -> T:
         """Run a transaction on the index's thread. Cancellation interrupts it."""
@@ -128,7 +129,8 @@ class View:
     async def changed_after(self, revision: int, aspects: Iterable[Aspect]) -> set[Key] | None:
         """Return the keys that have joined, or changed in one of these aspects, after a revision.
 
-        Returns None if the index cannot tell: it did not exist yet, or has lost a member since.
+        Returns None if the index cannot tell: it did not exist yet, or a key has been deleted under one of the
+        partitions' topics since, even if it has come back.
         """
 
         def read(connection: sqlite3.Connection) -> set[Key] | None:
@@ -144,7 +146,8 @@ class View:
         return set() if revision == self.revision else await self.run(read)
 
     def _cells(self, projection: Projection) -> CellTable:
-        return CellTable(projection, self._partitions, self.revision)
+        self._in_use.add(id_of(projection))
+        return CellTable(projection, self._partitions, self.revision, frozenset(self._in_use))
 
     async def _reload(self, projection: Projection, entries: Sequence[Entry]) -> None:
         for batch in batched(sorted(entries, key=lambda entry: entry.key), LOADED_KEYS):

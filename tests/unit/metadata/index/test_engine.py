@@ -1,18 +1,22 @@
 """The derived index: what it costs, and that no fault of it changes a result."""
 
 import asyncio
+import itertools
+import os
 import stat
 import threading
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 
 from replica.client import connect_async
 from replica.metadata import AsyncMetadata
-from replica.metadata.index import Partition, engine
+from replica.metadata.index import Partition, cells, engine, feed
 from replica.metadata.index.feed import Feed
 from replica.metadata.mlflow import MlflowStore
 from replica.metadata.query.indexed_runs import RunPartitions
+from replica.metadata.query.pages import PageScanner
 from replica.metadata.query.syntax import Field
 from tests.support.rounds import Meter
 from tests.unit.console.test_mlflow_rounds import twin
@@ -259,3 +263,38 @@ async def test_the_file_of_another_release_is_emptied(site):
         await index.close()
         loads.append(bool(index.statistics.search_loads))
     assert loads == [True, False, True]
+
+
+async def test_a_clock_that_went_back_does_not_evict_what_a_search_uses(site, monkeypatch):
+    monkeypatch.setattr(cells, "PROJECTIONS_MAX", 2)
+    monkeypatch.setattr(cells, "time", SimpleNamespace(time=itertools.count(0, -1).__next__))
+    console = site.console()
+    await site.add_run(site.ours, "a")
+    await console.search.search([site.ours])
+    assert await names(console, site.ours) == ["a"]
+
+
+async def test_writes_to_other_stores_do_not_put_an_idle_index_behind(site, monkeypatch):
+    monkeypatch.setattr(engine, "BEHIND_REVISIONS", 2)
+    monkeypatch.setattr(feed, "IDLE_AFTER_S", -1)
+    monkeypatch.setattr(engine, "PROGRESS_TIMEOUT_S", 60)
+    monkeypatch.delattr(PageScanner, "first_objects")
+    console = site.console()
+    await site.add_run(site.ours, "a")
+    for search in (partial(names, console, site.ours), partial(console.metadata.find, kind="execution")) * 2:
+        for _ in range(3):
+            await site.store.put("elsewhere", b"")
+        assert len(await search()) == 1
+    assert console.index.statistics.bypasses == 0
+
+
+async def test_files_that_no_console_has_used_for_long_are_deleted(site):
+    for name in ("abandoned", "recent", "open"):
+        index = engine.DerivedIndex(site.directory / name)
+        await names(site.console(index=index), site.ours)
+        if name != "open":
+            await index.close()
+    for path in site.directory.glob("[ao]*"):
+        os.utime(path, (0, 0))
+    await names(site.console(), site.ours)
+    assert {path.name.partition(".")[0] for path in site.directory.iterdir()} == {"recent", "open", "store"}

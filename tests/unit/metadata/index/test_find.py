@@ -6,7 +6,7 @@ import random
 import pytest
 
 from replica.metadata import FilterError
-from replica.metadata.index import scans
+from replica.metadata.index import cells, scans
 from replica.metadata.query.pages import PageScanner
 
 VALUES = [0, 1, 1.5, 2**60, 2**60 + 1, True, "", "a", "a" * 70, "a" * 70 + "b", "é", None, [1, "a"], {"x": 1}]
@@ -49,9 +49,9 @@ async def change(site, rng, runs, experiments, step):
     )()
 
 
-async def page_of(md, source, order, token):
+async def page_of(md, source, order, token, at):
     try:
-        page, related = await md.find_beside(None, source, kind="execution", order_by=order, limit=2, page=token)
+        page, related = await md.find_beside(None, source, kind="execution", order_by=order, limit=2, page=token, at=at)
     except FilterError as error:
         return str(error), None
     return repr((page.items, related)), page.next
@@ -68,8 +68,9 @@ async def test_pages_equal_those_of_a_scan_of_the_store(site, monkeypatch, seed,
     for step in range(20, 20 + steps):
         source, order, token = rng.choice(FILTERS), rng.sample(ORDERS, rng.randint(1, 2)), None
         for _ in range(3):
-            expected = await page_of(site.writer.metadata, source, order, token)
-            assert await page_of(console.metadata, source, order, token) == expected, (step, source, order)
+            at = None if token else await site.writer.metadata.revision()  # a merge may write in the background
+            expected = await page_of(site.writer.metadata, source, order, token, at)
+            assert await page_of(console.metadata, source, order, token, at) == expected, (step, source, order)
             await change(site, rng, runs, experiments, step)
             if (token := expected[1]) is None:
                 break
@@ -101,3 +102,25 @@ async def test_an_experiment_that_does_not_exist_has_no_runs(site):
     assert not (await console.metadata.find(None, "context_id = 5 AND params.name = 'run'", kind="execution")).items
     for source in ("", "params.name = 'run'"):
         assert await console.search.search(["5"], source) == ([], None)
+
+
+@pytest.mark.parametrize("begins_inside", [True, False])
+async def test_a_past_revision_has_its_own_members_although_a_run_has_moved_back(site, begins_inside):
+    md, theirs = site.console().metadata, await site.writer.experiments.create("theirs")
+    home, away = (site.ours, theirs) if begins_inside else (theirs, site.ours)
+    run, query = await site.add_run(home, "run"), {"filter": "context = 'ours'", "kind": "execution"}
+    await md.find(**query)
+    await site.writer.runs.move(run, int(away))
+    revision = await md.revision()
+    await site.writer.runs.move(run, int(home))
+    await md.find(**query)
+    assert [each.id for each in await md.find(**query, at=revision)] == ([] if begins_inside else [run])
+
+
+async def test_a_filter_with_more_fields_than_a_partition_keeps_loses_no_match(site, monkeypatch):
+    monkeypatch.setattr(cells, "PROJECTIONS_MAX", 3)
+    md = site.console().metadata
+    runs = [await site.add_run(site.ours, f"r{number}", number) for number in range(5)]
+    source = " OR ".join(f"params.{name} = 'r4'" for name in ("a", "b", "c", "name"))
+    found = await md.find(None, source, kind="execution", order_by="metrics.loss", limit=1)
+    assert [each.id for each in found] == runs[4:]
