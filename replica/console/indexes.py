@@ -9,7 +9,7 @@ from weakref import WeakValueDictionary
 
 from replica import __version__
 from replica.client.port import scheme_of
-from replica.metadata.index import DerivedIndex
+from replica.metadata.index.engine import DerivedIndex
 from replica.metadata.index.feed import Statistics
 from replica.platforms import home
 

@@ -13,7 +13,7 @@ from replica.metadata.assets.protection import VersionProtection
 from replica.metadata.assets.references import Resolver
 from replica.metadata.assets.renaming import AssetRenamer
 from replica.metadata.assets.versions import AssetStore
-from replica.metadata.index import DerivedIndex
+from replica.metadata.index.engine import DerivedIndex
 from replica.metadata.metrics.appender import Appender
 from replica.metadata.metrics.chunks import ChunkStore
 from replica.metadata.metrics.merger import Merger

@@ -46,7 +46,7 @@ FEATURES = {
     "replica.metadata.tracking.media:encode_histogram": ("data", "media"),
     "replica.metadata.transfer.mlflow.postgresql:": ("postgresql", "import"),
     "replica.metadata.transfer.parquet:": ("data", "import"),
-    "replica.metadata.transfer.tensorboard.events:": ("tensorboard", "media"),
+    "replica.metadata.transfer.tensorboard.job:": ("tensorboard", "media"),
 }
 """The same for code that only an option or a kind of input reaches."""
 

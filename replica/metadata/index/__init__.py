@@ -5,10 +5,3 @@ metric. Both are read from the store when a search first needs them. One watch o
 have changed (`feed`), and a search reloads only those that it uses (`view`).
 ``docs/internals/derived-index.md`` has the rules.
 """
-
-from replica.metadata.index import topics
-from replica.metadata.index.definitions import Aspect, Cell, Entry, Partition, Projection
-from replica.metadata.index.engine import DerivedIndex
-from replica.metadata.index.view import View
-
-__all__ = ["Aspect", "Cell", "DerivedIndex", "Entry", "Partition", "Projection", "View", "topics"]

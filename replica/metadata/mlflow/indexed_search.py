@@ -11,8 +11,9 @@ from operator import itemgetter
 from typing import Any, Final
 
 from replica.metadata.batching import batched
-from replica.metadata.index import Entry, Projection, View
+from replica.metadata.index.definitions import Entry, Projection
 from replica.metadata.index.scans import FEW_ENTRIES
+from replica.metadata.index.view import View
 from replica.metadata.mlflow.paging import SortKey, decode_token, position_after, sort_items, token_after
 from replica.metadata.query.evaluator import compile_condition
 from replica.metadata.query.indexed_runs import rank_ranges

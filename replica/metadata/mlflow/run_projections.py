@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from replica.metadata.backend import Backend
 from replica.metadata.identifiers import mlflow_experiment_id
-from replica.metadata.index import Aspect, Cell, Projection
+from replica.metadata.index.definitions import Aspect, Cell, Projection
 from replica.metadata.lifecycle.experiments import experiments_among
 from replica.metadata.metrics.summaries import latest_points
 from replica.metadata.mlflow import mapping

@@ -11,7 +11,9 @@ import msgspec
 from replica.metadata.backend import Backend
 from replica.metadata.batching import map_concurrently
 from replica.metadata.identifiers import DEFAULT_EXPERIMENT_ID, mlflow_experiment_id
-from replica.metadata.index import DerivedIndex, Partition, View
+from replica.metadata.index.definitions import Partition
+from replica.metadata.index.engine import DerivedIndex
+from replica.metadata.index.view import View
 from replica.metadata.mlflow.entities import DELETED, DatasetSummary, Run, ViewType
 from replica.metadata.mlflow.errors import invalid
 from replica.metadata.mlflow.experiments import ExperimentStore, normalize_id

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 
-from replica.metadata.index import DerivedIndex
+from replica.metadata.index.engine import DerivedIndex
 from replica.metadata.mlflow.experiments import ExperimentStore
 from replica.metadata.mlflow.history import HistoryReader
 from replica.metadata.mlflow.models.locations import Locations

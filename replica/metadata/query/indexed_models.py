@@ -9,7 +9,8 @@ from typing import Any
 from replica.metadata.assets.models import is_registered
 from replica.metadata.assets.stages import ACTIVE_STAGES
 from replica.metadata.backend import Backend
-from replica.metadata.index import Aspect, Partition, Projection, topics
+from replica.metadata.index import topics
+from replica.metadata.index.definitions import Aspect, Partition, Projection
 from replica.metadata.model import MODEL_STAGE_TAG, PURGED, Artifact, Asset
 from replica.metadata.objects.tags import decode_tag
 from replica.metadata.storage.id_scan import list_ids

@@ -18,7 +18,8 @@ import msgspec
 
 from replica.metadata.backend import Backend
 from replica.metadata.batching import batched
-from replica.metadata.index import Aspect, Cell, Entry, Projection, View
+from replica.metadata.index.definitions import Aspect, Cell, Entry, Projection
+from replica.metadata.index.view import View
 from replica.metadata.model import SPELLING_TAG_PREFIX, AnyObject
 from replica.metadata.objects.params import read_params
 from replica.metadata.objects.tags import decode_tag

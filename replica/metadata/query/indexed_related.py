@@ -8,7 +8,8 @@ from typing import Any, Final
 
 from replica.metadata.backend import Backend
 from replica.metadata.errors import StaleRevision
-from replica.metadata.index import Aspect, Entry, Projection, View
+from replica.metadata.index.definitions import Aspect, Entry, Projection
+from replica.metadata.index.view import View
 from replica.metadata.model import MetricSummary
 from replica.metadata.objects.params import preview_params, read_params
 from replica.metadata.query.indexed_runs import RunPartitions

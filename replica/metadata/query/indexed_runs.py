@@ -8,7 +8,8 @@ from itertools import compress
 from typing import Final
 
 from replica.metadata.backend import Backend
-from replica.metadata.index import Partition, ranks, topics
+from replica.metadata.index import ranks, topics
+from replica.metadata.index.definitions import Partition
 from replica.metadata.model import EXPERIMENT
 from replica.metadata.query.like import literal_prefix
 from replica.metadata.query.syntax import Condition

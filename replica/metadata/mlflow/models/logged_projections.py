@@ -9,7 +9,8 @@ from itertools import compress
 from typing import Any, get_args
 
 from replica.metadata.backend import Backend
-from replica.metadata.index import Aspect, Partition, Projection, topics
+from replica.metadata.index import topics
+from replica.metadata.index.definitions import Aspect, Partition, Projection
 from replica.metadata.metrics.summaries import latest_points, point_order
 from replica.metadata.mlflow.models.entities import DatasetFilter, LoggedModel, ModelStatus
 from replica.metadata.mlflow.models.logged import LoggedModelStore

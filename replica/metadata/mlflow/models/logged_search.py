@@ -7,7 +7,9 @@ from typing import Final, get_args
 
 from replica.metadata.backend import Backend
 from replica.metadata.batching import map_concurrently
-from replica.metadata.index import DerivedIndex, Projection, View
+from replica.metadata.index.definitions import Projection
+from replica.metadata.index.engine import DerivedIndex
+from replica.metadata.index.view import View
 from replica.metadata.mlflow.errors import invalid
 from replica.metadata.mlflow.experiments import ExperimentStore
 from replica.metadata.mlflow.filters import ATTRIBUTE, ORDERS_MAX, TEXT, Grammar, parse_filter

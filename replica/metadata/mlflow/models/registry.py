@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from replica.metadata.index import DerivedIndex
+from replica.metadata.index.engine import DerivedIndex
 from replica.metadata.mlflow.experiments import ExperimentStore
 from replica.metadata.mlflow.models.locations import Locations
 from replica.metadata.mlflow.models.logged import LoggedModelStore

@@ -11,7 +11,7 @@ from replica.metadata.assets.models import ModelHead, is_registered
 from replica.metadata.assets.renaming import RETIRED
 from replica.metadata.backend import Backend
 from replica.metadata.batching import map_concurrently
-from replica.metadata.index import Aspect, Cell, Projection
+from replica.metadata.index.definitions import Aspect, Cell, Projection
 from replica.metadata.mlflow.models.entities import ModelVersion
 from replica.metadata.mlflow.models.mapping import PROMPT_TAG, VersionDetails, details_of
 from replica.metadata.mlflow.models.reader import RegistryReader

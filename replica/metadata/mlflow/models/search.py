@@ -8,7 +8,8 @@ from typing import Final
 
 from replica.metadata.backend import Backend
 from replica.metadata.batching import map_concurrently
-from replica.metadata.index import DerivedIndex, View
+from replica.metadata.index.engine import DerivedIndex
+from replica.metadata.index.view import View
 from replica.metadata.mlflow.errors import invalid
 from replica.metadata.mlflow.filters import ATTRIBUTE, TEXT, Grammar, parse_filter, parse_order_by
 from replica.metadata.mlflow.indexed_search import search_page

@@ -7,7 +7,7 @@ import sqlite3
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from replica.metadata.index import Entry
+from replica.metadata.index.definitions import Entry
 from replica.metadata.index.sql import insert_rows, scalar, to_json
 from replica.metadata.mlflow.traces.conventions import MODEL, PROVIDER, SPAN_COST, TOKEN_COUNTS, is_number, span_field
 from replica.metadata.mlflow.traces.projections import Selection

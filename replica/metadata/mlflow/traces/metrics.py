@@ -12,7 +12,8 @@ from typing import Annotated, Any, Final, Literal, get_args
 
 import msgspec
 
-from replica.metadata.index import Aspect, Projection, View
+from replica.metadata.index.definitions import Aspect, Projection
+from replica.metadata.index.view import View
 from replica.metadata.mlflow.errors import invalid
 from replica.metadata.mlflow.filters import TEXT, parse_filter
 from replica.metadata.mlflow.paging import SortKey, paginate, validate_max_results

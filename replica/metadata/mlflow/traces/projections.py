@@ -9,9 +9,11 @@ from itertools import compress
 from typing import Any, Final, NamedTuple
 
 from replica.kv.operations import prefix_end
-from replica.metadata.index import Aspect, Entry, Partition, Projection, View, topics
+from replica.metadata.index import topics
 from replica.metadata.index.cells import select_entries
+from replica.metadata.index.definitions import Aspect, Entry, Partition, Projection
 from replica.metadata.index.sql import scalar, to_json
+from replica.metadata.index.view import View
 from replica.metadata.mlflow.traces.query import EXPERIMENT_ID, ID, TIME, Check, getter
 from replica.metadata.query.syntax import Field
 from replica.metadata.storage.database import Database

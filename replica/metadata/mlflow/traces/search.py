@@ -14,7 +14,9 @@ from typing import Final, TypeVar
 from replica.metadata.backend import Backend
 from replica.metadata.batching import map_concurrently
 from replica.metadata.identifiers import mlflow_experiment_id
-from replica.metadata.index import DerivedIndex, Entry, View
+from replica.metadata.index.definitions import Entry
+from replica.metadata.index.engine import DerivedIndex
+from replica.metadata.index.view import View
 from replica.metadata.lifecycle.experiments import experiments_among
 from replica.metadata.mlflow.errors import invalid
 from replica.metadata.mlflow.experiments import ExperimentStore

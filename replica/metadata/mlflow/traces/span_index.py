@@ -17,9 +17,10 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from replica.metadata.batching import batched, map_concurrently
-from replica.metadata.index import Aspect, Entry, Projection, View
 from replica.metadata.index.cells import select_entries
+from replica.metadata.index.definitions import Aspect, Entry, Projection
 from replica.metadata.index.sql import insert_rows, scalar, to_json
+from replica.metadata.index.view import View
 from replica.metadata.mlflow.traces import trigrams
 from replica.metadata.mlflow.traces.conventions import expected_spans, span_field, to_text
 from replica.metadata.mlflow.traces.fact_tables import SPANS

@@ -7,7 +7,8 @@ import pytest
 
 from replica.client import connect_async
 from replica.metadata import AsyncMetadata
-from replica.metadata.index import DerivedIndex, engine
+from replica.metadata.index import engine
+from replica.metadata.index.engine import DerivedIndex
 from replica.metadata.mlflow import MlflowStore
 from replica.metadata.mlflow.entities import Metric, Pair
 

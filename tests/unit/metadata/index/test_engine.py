@@ -12,7 +12,8 @@ import pytest
 
 from replica.client import connect_async
 from replica.metadata import AsyncMetadata
-from replica.metadata.index import Partition, cells, engine, feed
+from replica.metadata.index import cells, engine, feed
+from replica.metadata.index.definitions import Partition
 from replica.metadata.index.feed import Feed
 from replica.metadata.mlflow import MlflowStore
 from replica.metadata.query.indexed_runs import RunPartitions
