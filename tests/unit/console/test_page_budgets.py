@@ -24,7 +24,7 @@ PAGES = {
     "/metric-names.json": (5, "/metric-names.json?runs={run}"),
     "/experiments": (12, ""),
     "/experiments/{id:int}": (19, "/experiments/{experiment}"),
-    "/runs.csv": (38, ""),
+    "/runs.csv": (40, ""),
     "/artifacts.csv": (58, ""),
     "/experiments.csv": (16, ""),
     "/models": (17, ""),
