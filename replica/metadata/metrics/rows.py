@@ -13,7 +13,7 @@ import zlib
 from array import array
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from functools import cached_property
+from functools import cached_property, lru_cache
 from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
@@ -86,6 +86,11 @@ class Row(NamedTuple):
     @property
     def weight(self) -> int:
         return row_weight(len(self.metrics), self.size)
+
+    @property
+    def is_compact(self) -> bool:
+        """Whether it holds a single step, whose points take little memory."""
+        return type(self.metrics) is _StepMetrics
 
 
 class TailExtent(msgspec.Struct, frozen=True, array_like=True):
@@ -174,12 +179,17 @@ class RowDecoder:
 
     def _step_metrics(self, step: int, time_ms: int, names: msgspec.Raw, planes: bytes) -> _StepMetrics:
         if (positions := self._positions.get(encoded := bytes(names))) is None:
-            positions = self._positions[encoded] = {name: at for at, name in enumerate(_names.decode(encoded))}
+            positions = self._positions[encoded] = _decode_positions(encoded)
         count = len(positions)
         packed = bytearray(8 * count)
         for plane in range(8):
             packed[plane::8] = planes[plane * count : (plane + 1) * count]
         return _StepMetrics(positions, step, time_ms, array("d", struct.unpack(f"<{count}d", packed)))
+
+
+@lru_cache(8)
+def _decode_positions(names: bytes) -> dict[str, int]:
+    return {name: at for at, name in enumerate(_names.decode(names))}
 
 
 def row_weight(metrics: int, points: int) -> int:

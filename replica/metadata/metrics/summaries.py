@@ -249,7 +249,7 @@ class SummaryStore:
         self, counter: KeyValue, stored: Sequence[KeyValue], only: Sequence[str] | None, revision: int
     ) -> list[WriterSummary]:
         """Summarize the points of a tail that the stored summaries lack: of these metrics, or of all."""
-        whole = await self.tail_summaries.read(counter, revision)
+        whole = await self.tail_summaries.read(counter, revision, only)
         summaries = {name: whole.metrics.get(name) for name in (whole.metrics if only is None else only)}
         merged = [item for item in stored if trailing_id(item.key) == MERGED_WRITER]
         oldest = whole.extent.oldest_revision

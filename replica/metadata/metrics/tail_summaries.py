@@ -31,6 +31,9 @@ STORED_BYTES_MAX: Final = 1 << 20
 
 CACHED_SUMMARIES_MAX: Final = 200_000
 
+FEW_METRICS: Final = 8
+"""A read of so few metrics defers summarizing the others."""
+
 FORMAT: Final = b"\x01"
 
 
@@ -39,6 +42,25 @@ class TailSummary(msgspec.Struct, Generic[S], frozen=True, array_like=True):
 
     extent: TailExtent
     metrics: dict[str, S]
+
+
+class _PartialSummary(msgspec.Struct, Generic[S], frozen=True):
+    """Like `TailSummary`, except that ``metrics`` lacks the last rows of the extent, which are in ``deferred``."""
+
+    extent: TailExtent
+    metrics: dict[str, S]
+    deferred: Sequence[Row] = ()
+    deferred_weight: int = 0
+
+    def size(self) -> int:
+        """Return about how many summaries take as much memory."""
+        return min(1 + len(self.metrics) + self.deferred_weight // 8, CACHED_SUMMARIES_MAX)
+
+    def extend(self, added: Tail) -> _PartialSummary[S]:
+        """Defer later rows."""
+        extent = self.extent.extend(added.rows, added.revision)
+        weight = self.deferred_weight + extent.weight - self.extent.weight
+        return _PartialSummary(extent, self.metrics, [*self.deferred, *added.rows], weight)
 
 
 def decode_tail_summary(content: bytes, kind: type[S]) -> TailSummary[S] | None:
@@ -65,9 +87,8 @@ class TailSummaryStore(Generic[S]):
         self._tails, self._kind, self._add_rows = tails, kind, add_rows
 
     @property
-    def _cache(self) -> LRUCache[int, TailSummary[S]]:
-        most = CACHED_SUMMARIES_MAX
-        return self._db.cache("tail summaries", lambda: LRUCache(most, lambda summary: min(len(summary.metrics), most)))
+    def _cache(self) -> LRUCache[int, _PartialSummary[S]]:
+        return self._db.cache("tail summaries", lambda: LRUCache(CACHED_SUMMARIES_MAX, _PartialSummary.size))
 
     def width(self, owner: int) -> int:
         """Return the number of metrics in an object's tail when this client last summarized it, or 0."""
@@ -78,8 +99,26 @@ class TailSummaryStore(Generic[S]):
         """Drop an object's cached summary."""
         self._cache.pop(owner, None)
 
-    async def read(self, counter: KeyValue, revision: int) -> TailSummary[S]:
-        """Summarize a tail, given its counter at this revision."""
+    async def read(self, counter: KeyValue, revision: int, only: Sequence[str] | None = None) -> TailSummary[S]:
+        """Summarize a tail, given its counter at this revision. With ``only``, other metrics may be left out."""
+        summary = await self._read(counter, revision)
+        may_defer = (
+            only is not None
+            and len(only) <= FEW_METRICS
+            and summary.deferred_weight <= summary_weight(len(summary.metrics))
+            and all(row.is_compact for row in summary.deferred)
+        )
+        if summary.deferred and not may_defer:
+            deferred = Tail(summary.deferred)
+            updated = {name: deferred.rows_of(name, 0) for name in deferred.names}
+            summary = _PartialSummary(summary.extent, summary.metrics | self._summarize(summary, updated))
+        self._cache[trailing_id(counter.key)] = summary
+        if only is None:
+            return TailSummary(summary.extent, summary.metrics)
+        wanted = {name: [row for row in summary.deferred if name in row.metrics] for name in only}
+        return TailSummary(summary.extent, self._summarize(summary, wanted))
+
+    async def _read(self, counter: KeyValue, revision: int) -> _PartialSummary[S]:
         owner, weight = trailing_id(counter.key), int(counter.value)
         cached, summary = self._cache.get(owner), None
         # Far behind, the stored summary is likely to be newer than the cached one.
@@ -88,13 +127,12 @@ class TailSummaryStore(Generic[S]):
             summary = await self._catch_up(cached, counter, revision)
         if summary is None and weight >= SUMMARY_WEIGHT:
             item = await self._db.get_key(self._keys.tail_summary(owner), revision)
-            stored = None if item is None else decode_tail_summary(item.value, self._kind)
-            summary = await self._catch_up(stored, counter, revision)
+            if stored := None if item is None else decode_tail_summary(item.value, self._kind):
+                summary = await self._catch_up(_PartialSummary(stored.extent, stored.metrics), counter, revision)
         if summary is None and not is_recent:
             summary = await self._catch_up(cached, counter, revision)
         if summary is None:
-            summary = self._extend(TailSummary(TailExtent(), {}), await self._tails.load(counter, revision))
-        self._cache[owner] = summary
+            summary = _PartialSummary(TailExtent(), {}).extend(await self._tails.load(counter, revision))
         return summary
 
     async def write(self, owner: int, summary: TailSummary[S]) -> bool:
@@ -107,18 +145,18 @@ class TailSummaryStore(Generic[S]):
         response, _ = await OwnerGuard(self._db, owner, None).execute([put], [unmerged])
         return response.succeeded
 
-    async def _catch_up(self, known: TailSummary[S] | None, counter: KeyValue, revision: int) -> TailSummary[S] | None:
+    async def _catch_up(
+        self, known: _PartialSummary[S] | None, counter: KeyValue, revision: int
+    ) -> _PartialSummary[S] | None:
         if known is None or known.extent.revision == counter.mod_revision:
             return known
         added = await self._tails.added_rows(counter, known.extent, revision)
-        return None if added is None else self._extend(known, Tail(added, counter.mod_revision))
+        return None if added is None else known.extend(Tail(added, counter.mod_revision))
 
-    def _extend(self, before: TailSummary[S], added: Tail) -> TailSummary[S]:
-        metrics = dict(before.metrics)
-        for name in added.names:
-            if (summary := self._add_rows(metrics.get(name), name, added.rows_of(name, 0))) is not None:
-                metrics[name] = summary
-        return TailSummary(before.extent.extend(added.rows, added.revision), metrics)
+    def _summarize(self, before: _PartialSummary[S], added: dict[str, list[Row]]) -> dict[str, S]:
+        """Return the summaries of some metrics, each extended by its rows."""
+        summaries = {name: self._add_rows(before.metrics.get(name), name, rows) for name, rows in added.items()}
+        return {name: summary for name, summary in summaries.items() if summary is not None}
 
 
 def summary_weight(width: int) -> int:

@@ -165,3 +165,20 @@ async def test_a_point_under_ten_thousand_names_costs_at_most_three_times_one_un
     assert (counts.merges, counts.merged_metrics) == (1, 10_000)
     assert operations[0] < 5.1 * 10_000  # a column, a summary and three index entries for each metric
     assert costs[1] <= 3 * costs[0]
+
+
+@pytest.mark.usefixtures("often")
+@pytest.mark.parametrize("through", ["native", "mlflow"])
+async def test_a_read_of_one_metric_seldom_summarizes_the_others(md, through, monkeypatch):
+    (run, upload), reader, summarized = await writer_of(md, through), AsyncMetadata(md.store), []
+    tails = reader.backend.summaries.tail_summaries
+    add_rows = tails._add_rows
+    monkeypatch.setattr(tails, "_add_rows", lambda *given: summarized.append(given[1]) or add_rows(*given))
+    for step in range(24):
+        await upload(step, {"loss": -step, "acc": step} | ({"rare": step} if step % 7 == 3 else {}))
+        await md.backend.merger.wait()
+        names = [("loss", "rare", "missing")[step % 3]]
+        whole = (await AsyncMetadata(md.store).summaries([run]))[run]
+        assert (await reader.summaries([run], names=names))[run] == {key: whole[key] for key in names if key in whole}
+    assert 0 < summarized.count("acc") <= 4
+    assert (await reader.summaries([run]))[run] == whole
