@@ -60,7 +60,8 @@ class SynodLogger(pl.loggers.Logger):  # type: ignore[misc]
     @property
     def run(self) -> SyncRun:
         """The run, for images, files and tags. On another rank than 0, reading this joins the run as a worker."""
-        return self._hooks.tracker().run
+        tracker = self._hooks.tracker()
+        return tracker.live_run() if self._hooks.is_running and not tracker.rank else tracker.run
 
     @property
     def experiment(self) -> SyncRun | None:
@@ -101,7 +102,7 @@ class _Hooks(pl.Callback):  # type: ignore[misc]
     def __init__(self, logger: SynodLogger, tracker: TrainerRun) -> None:
         self._logger, self._tracker = logger, tracker
         self._trainer: Any = None
-        self._is_fitting = self._is_waiting = False
+        self.is_running = self._is_fitting = self._is_waiting = False
         self._early_params: list[Any] = []
         self._early_metrics: list[tuple[Mapping[str, float], int | None]] = []
         """What was logged while `_is_waiting` for the first batch."""
@@ -109,7 +110,7 @@ class _Hooks(pl.Callback):  # type: ignore[misc]
         self._stored_step = -1
 
     def attach(self, trainer: Any) -> None:
-        self._trainer, self._stored_step = trainer, -1
+        self._trainer, self._stored_step, self.is_running = trainer, -1, True
         self._is_fitting = self._is_waiting = trainer.state.fn == "fit"
         if self not in trainer.callbacks:
             trainer.callbacks.insert(0, self)
@@ -184,7 +185,7 @@ class _Hooks(pl.Callback):  # type: ignore[misc]
         self.store_checkpoint()
         if error is None and self._is_waiting and self._trainer.ckpt_path and not tracker.rank:
             tracker.live_run()  # the job was killed between its last checkpoint and its end
-        self._is_fitting = self._is_waiting = False
+        self.is_running = self._is_fitting = self._is_waiting = False
         self._early_params, self._early_metrics = [], []
         if error is None:
             if has_trained:

@@ -55,6 +55,8 @@ class TrainerRun:
         self._has_begun = False
         self._is_adopted = False
         """The identity is that of a checkpoint, and this process has not started that run yet."""
+        self._creator_pid = 0
+        """The process that found the run without steps, so that they are all its own."""
         self._step = 0
         self._logged: dict[str, Any] = {}
         """The values at `_step`."""
@@ -74,6 +76,8 @@ class TrainerRun:
             # A spawned process cannot know whether an earlier one has completed the run.
             is_spawned = multiprocessing.parent_process() is not None and not self._is_adopted
             self._run = self._start(self.options.pop("step", None), reopen=is_spawned)
+            if (started := self._run._started)._next_step == 0 and not started._relative_steps:
+                self._creator_pid = os.getpid()
         return self._run
 
     def select(self, saved: object, *, resumes: bool) -> None:
@@ -95,8 +99,9 @@ class TrainerRun:
         is_first, self._has_begun = not self._has_begun, True
         if self.rank:
             return
-        if not step and self._own_key is None and not self._is_adopted:
-            self.live_run()  # no earlier attempt can have this key
+        is_new = self._own_key is None or (is_first and self._creator_pid == os.getpid())
+        if not step and is_new and not self._is_adopted:
+            self.live_run()  # there is no earlier attempt, so what was logged before the training stays
             return
         baseline = self._logged if is_first and step == self._step == 0 else {}  # an evaluation before the training
         self.finish(asyncio.CancelledError("the training restarts the run at its own step"))

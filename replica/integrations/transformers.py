@@ -108,6 +108,11 @@ class SynodCallback(TrainerCallback):  # type: ignore[misc]
             self._tracker.end_training()
             self._tracker.finish()
 
+    def on_prediction_step(self, args: Any, *_: Any, **__: Any) -> None:
+        """Reopen the run for an evaluation after the training, whose ``compute_metrics`` may log to it."""
+        if not args.process_index:
+            self._tracker.live_run()
+
     def on_evaluate(self, *_: Any, **__: Any) -> None:
         """Complete the run after an evaluation outside a training."""
         if not self._is_training:

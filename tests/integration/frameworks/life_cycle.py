@@ -67,10 +67,12 @@ def check_ranks_that_lightning_starts_itself():
 
 def check_an_evaluation_before_a_fit_and_a_second_fit():
     logger = SynodLogger(key="folds")
+    logger.run.log({"data": torch.rand(2, 2)})
     first = trainer(logger)
     first.validate(Regression(), data, verbose=False)
     first.fit(Regression(), data, data)
     run = logger.run
+    assert len(md.files(run.id)) == 1
     assert (state(run), steps(run), steps(run, "val_loss")) == ("COMPLETE", [*range(8)], [0, 3, 7])
     trainer(logger, 1).fit(Regression(), data)
     assert (steps(run), steps(logger.run), md.tags(logger.run.id)["synod.key"]) == ([*range(8)], [*range(4)], "folds-2")
@@ -92,6 +94,16 @@ def check_a_resume_from_the_end_of_an_epoch(on_train_epoch_end):
     assert (steps(run), steps(longer.run)) == ([*range(8)], [*range(8, 12)])
 
 
+def check_an_image_in_an_evaluation_after_the_fit():
+    class Drawing(Regression):
+        def test_step(self, batch):
+            self.logger.run.log({"sample": batch}, step=self.global_step)
+
+    (both := trainer(logger := SynodLogger(), 1)).fit(model := Drawing(), data)
+    both.test(model, data, verbose=False)
+    assert (state(logger.run), steps(logger.run), len(md.files(logger.run.id))) == ("COMPLETE", [*range(4)], 4)
+
+
 def check_sigterm():
     with pytest.raises(SystemExit):
         trainer(logger := SynodLogger()).fit(Regression(lambda: os.kill(os.getpid(), signal.SIGTERM)), data)
@@ -108,8 +120,10 @@ def check_the_trainer_of_transformers():
     both = transformers.Trainer(model, arguments, train_dataset=rows, eval_dataset=rows, callbacks=[callback])
     both.evaluate()
     both.train()
+    both.compute_metrics = lambda _: callback.run.log({"sample": torch.rand(2, 2)}, step=2) or {}
     both.evaluate()
     run = callback.run
+    assert len(md.files(run.id)) == 1
     assert (run.name, state(run), steps(run), steps(run, "eval_loss")) == ("bert", "COMPLETE", [1, 2], [0, 2])
     assert md.params(run.id)["weight_decay"] == 0
     both.train()
@@ -127,5 +141,6 @@ check_ranks_that_lightning_starts_itself()
 check_an_evaluation_before_a_fit_and_a_second_fit()
 check_a_resume_from_the_end_of_an_epoch(on_train_epoch_end=True)
 check_a_resume_from_the_end_of_an_epoch(on_train_epoch_end=False)
+check_an_image_in_an_evaluation_after_the_fit()
 check_sigterm()
 check_the_trainer_of_transformers()
