@@ -38,6 +38,12 @@ UPLOAD_AGE_RATIO: Final = 0.1
 STOP_TIMEOUT_S: Final = 5.0
 """How long the default action of SIGTERM waits for the last upload."""
 
+_FLUSHING: Final = threading.RLock()
+"""A fork waits for it: the child would inherit a stream's lock from the flushing thread, and hang when it prints."""
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(before=_FLUSHING.acquire, after_in_parent=_FLUSHING.release, after_in_child=_FLUSHING.release)
+
 
 class OutputCapture:
     """Captures from its creation until `stop`, or until the recorder has ended."""
@@ -69,7 +75,8 @@ class OutputCapture:
             if self._recorder.ended:
                 self.stop()
                 return
-            flush_streams()
+            with _FLUSHING:
+                flush_streams()
             is_due = now() - uploaded_at >= min(UPLOAD_EVERY_MAX_S, UPLOAD_AGE_RATIO * (now() - started))
             with self._file_lock:
                 if not self._stopped.is_set() and self._save(upload=is_due):

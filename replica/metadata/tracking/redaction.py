@@ -102,11 +102,18 @@ class TextMask:
 
     def __init__(self, environment: Mapping[str, str], secrets: Iterable[str] = ()) -> None:
         self._known: list[str] = []
-        # Variables such as GOOGLE_APPLICATION_CREDENTIALS hold a path.
-        self.add(value for name, value in environment.items() if is_secret(name, value) and value[0] != "/")
-        self.add(secrets)
+        self._environment, self._variable_count = environment, 0
+        self._add(secrets)
+        self._read_environment()
 
-    def add(self, secrets: Iterable[str]) -> None:
+    def _read_environment(self) -> None:
+        names = list(self._environment)
+        self._variable_count = len(names)
+        variables = ((name, self._environment.get(name, "")) for name in names)
+        # Variables such as GOOGLE_APPLICATION_CREDENTIALS hold a path.
+        self._add(value for name, value in variables if is_secret(name, value) and value[0] != "/")
+
+    def _add(self, secrets: Iterable[str]) -> None:
         """Mask these values from now on. A short one would match ordinary words."""
         lines = {line.strip() for secret in secrets for line in secret.splitlines()}
         long = (line for line in lines if len(line) >= KNOWN_SECRET_CHARACTERS_MIN)
@@ -114,6 +121,8 @@ class TextMask:
 
     def __call__(self, text: str) -> str:
         """Return text with its secrets masked."""
+        if len(self._environment) != self._variable_count:  # as after `load_dotenv`
+            self._read_environment()
         for secret in self._known:
             text = text.replace(secret, REDACTED)
         if not _MAY_HAVE_SECRET.search(text.lower()):

@@ -1,8 +1,10 @@
 """Tracebacks and captured output: their text, and how they reach the store."""
 
 import asyncio
+import os
 import random
 import sys
+import threading
 
 import pytest
 
@@ -61,6 +63,36 @@ def test_secrets_are_masked_by_value_and_ordinary_text_stays():
     assert rendered("got from-the-environment.") == "got REDACTED."
     for line in ("next token: cat", "eos_token: </s>", "tokens: 1024, key: 3", "in /home/someone", "password: None"):
         assert rendered(line) == line
+
+
+def test_a_variable_that_is_set_during_the_run_is_masked():
+    mask = TextMask(environment := {})
+    assert mask("got from-a-dotenv") == "got from-a-dotenv"
+    environment["MY_API_KEY"] = "from-a-dotenv"
+    assert mask("got from-a-dotenv") == "got REDACTED"
+
+
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+async def test_a_fork_waits_for_the_periodic_flush(md, monkeypatch):
+    """A child that inherits the lock of a stream from another thread hangs when it prints."""
+    entered, forked, lock = threading.Event(), threading.Event(), threading.Lock()
+
+    class SlowStream:
+        def flush(self):
+            if threading.current_thread().name == "synod-output" and not entered.is_set():
+                with lock:
+                    entered.set()
+                    forked.wait(0.2)
+
+    monkeypatch.setattr("replica.metadata.tracking.output_capture.SAVE_EVERY_S", 0.01)
+    monkeypatch.setattr(sys, "stdout", SlowStream())
+    async with md.execution("synod.run", capture_output=True):
+        await asyncio.to_thread(entered.wait)
+        if not (pid := os.fork()):
+            os._exit(lock.locked())
+        forked.set()
+        assert (await asyncio.to_thread(os.waitpid, pid, 0))[1] == 0
 
 
 def test_the_text_is_bounded_and_does_not_depend_on_how_it_is_split(monkeypatch):
