@@ -120,6 +120,16 @@ def test_both_writers_import_to_what_tensorboard_reads(md, logs):
     assert (run_import(md, logs.rename(logs.with_name("moved"))).added, md.revision()) == ({}, revision)
 
 
+def test_a_link_to_a_run_is_the_same_run(md, tmp_path):
+    writer = pytest.importorskip("tensorboard.summary").Writer(str(tmp_path / "logs/run-5"))
+    writer.add_scalar("loss", 1.0, 0)
+    writer.close()
+    (tmp_path / "logs/latest").symlink_to("run-5")
+    assert run_import(md, tmp_path / "logs").added == {"runs": 1, "points": 1}
+    assert run_import(md, tmp_path / "logs/latest").added == {}
+    assert [run.name for run in md.find("synod.run")] == ["run-5"]
+
+
 def test_an_import_follows_files_that_grow_and_is_interrupted(md, logs, written):
     for directory in logs.glob("*/*"):
         if directory.name != "restarted":

@@ -46,8 +46,11 @@ def find_runs(directory: Path) -> Iterator[list[Path]]:
     """Yield the event files of each directory that has some, in the order in which TensorBoard reads them."""
     visited: set[str] = set()
     for parent, directories, names in os.walk(directory, onerror=_raise, followlinks=True):
-        visited.add(os.path.realpath(parent))
-        directories[:] = sorted(each for each in directories if os.path.realpath(Path(parent, each)) not in visited)
+        if (real := os.path.realpath(parent)) in visited:
+            directories.clear()
+            continue
+        visited.add(real)
+        directories.sort(key=lambda name: (Path(parent, name).is_symlink(), name))  # a link does not name the run
         if files := [Path(parent, name) for name in sorted(names) if IsSummaryEventsFile(name)]:
             yield files
 
@@ -61,7 +64,7 @@ class RunEvents:
 
     def __init__(self, files: list[Path], scratch: Path) -> None:
         self.identity = ""
-        """The same wherever the directory is moved, and however the run continues. Empty if it has no event."""
+        """The same however the run continues, while its directory keeps its name. Empty if it has no event."""
         self.count = self.first_ms = self.last_ms = 0
         self.restarts: list[int] = []
         """The step of each."""
@@ -85,7 +88,7 @@ class RunEvents:
             except (DecodeError, ValueError, OverflowError):
                 self.left_out["records that are no events"] += 1
                 continue
-            self.identity = self.identity or f"{file.parent.name}/{file.name}/{event.wall_time!r}"
+            self.identity = self.identity or f"{file.parent.resolve().name}/{file.name}/{event.wall_time!r}"
             self.count += 1
             self.first_ms, self.last_ms = self.first_ms or time_ms, max(self.last_ms, time_ms)
             self._add_event(event, time_ms)

@@ -55,9 +55,10 @@ async def import_tensorboard(
 ) -> ImportReport:
     """Import scalars, hyperparameters, images and histograms. Each directory with event files becomes a run.
 
-    A repeated import adds what is new, also if the directory has moved. It leaves runs alone that are deleted or
-    running here. A restart with ``purge_step=`` discards the steps that it repeats; without it both values stay. A file
-    is read up to its first incomplete or damaged record. The report counts all that is left out.
+    A repeated import adds what is new, also if a run's directory has moved; under another name it is another run. It
+    leaves runs alone that are deleted or running here. A restart with ``purge_step=`` discards the steps that it
+    repeats; without it both values stay. A file is read up to its first incomplete or damaged record. The report counts
+    all that is left out.
 
     Args:
         experiment: of new runs; by default the directory's name.
