@@ -126,10 +126,24 @@ def _simplify(value: Any, depth: int) -> Any:
     # Other sequences, such as Hydra's lists, may resolve their items only when they are read.
     is_sequence = isinstance(value, Sequence | MappingView) and not isinstance(value, _TEXTS)
     if isinstance(value, list | tuple) or (is_sequence and len(value) <= VALUE_BYTES_MAX):
-        return [_simplify(each, depth + 1) for each in value]
+        return [_simplify(each, depth + 1) for each in _items(value)]
     if getattr(value, "ndim", 0) and hasattr(value, "tolist"):
         return value.tolist()
     return value
+
+
+def _items(values: Any) -> list[Any]:
+    """Return the items of a collection. One that cannot be resolved is named as such, and does not hide the others."""
+    try:
+        return list(values)
+    except Exception:  # noqa: BLE001 - as in `_leaves`
+        items = []
+        for index in range(len(values)):
+            try:
+                items.append(values[index])
+            except Exception as error:  # noqa: BLE001
+                items.append(f"<{type(error).__name__}>")
+        return items
 
 
 def to_text(value: Any) -> str:

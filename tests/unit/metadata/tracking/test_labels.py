@@ -45,6 +45,14 @@ def test_every_kind_of_sequence_is_stored_with_its_resolved_items():
     assert flatten(config) == ({"layers": layers, "nested": [layers], "keys": ["b", "a"], "text": "ab"}, [])
 
 
+def test_an_item_that_cannot_be_resolved_does_not_hide_the_others():
+    class ListConfig(collections.UserList):
+        def __getitem__(self, index):
+            return {"${width}": 32}[self.data[index]]
+
+    assert flatten({"layers": ListConfig(["${width}", "???"])}) == ({"layers": [32, "<KeyError>"]}, [])
+
+
 def test_a_run_has_a_name_and_a_url(md, monkeypatch):
     with md.execution("synod.run", name="first") as run:
         assert (run.name, run.url) == ("first", f"http://127.0.0.1:8400/runs/{run.id}")
