@@ -51,7 +51,7 @@ PLAN: Final = (
     Measurement(
         "organisation",
         480,
-        f"{_METADATA} organisation --runs 5000 --mlflow PYTHON --json",
+        f"{_METADATA} organisation --runs 3000 --interval 5 --first 200 --mlflow PYTHON --json",
         "--runs 20 --first 10 --seconds 2 --interval 2",
         ("MLflow", "PostgreSQL"),
     ),
