@@ -266,7 +266,7 @@ async def test_the_file_of_another_release_is_emptied(site):
     assert loads == [True, False, True]
 
 
-async def test_a_clock_that_went_back_does_not_evict_what_a_search_uses(site, monkeypatch):
+async def test_a_search_keeps_its_projections_although_the_clock_steps_backwards(site, monkeypatch):
     monkeypatch.setattr(cells, "PROJECTIONS_MAX", 2)
     monkeypatch.setattr(cells, "time", SimpleNamespace(time=itertools.count(0, -1).__next__))
     console = site.console()
