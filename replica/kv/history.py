@@ -371,8 +371,8 @@ class History:
             if puts := self._plain.pop(key, None):
                 _make_versions(versions, puts)
             newest = versions[-1]
-            # A value is dropped below, once it has been written.
-            records += as_records(prefix_of(key), cast("list[Version]", versions[1:]))
+            # No value is None: one is dropped only below, once it has been written. `cast` would be a call per key.
+            records += as_records(prefix_of(key), versions[1:])  # type: ignore[arg-type]
             value = newest[4]
             if value is not None and len(value) > CACHED_VALUE_BYTES_MAX:
                 newest = (*newest[:4], None)
