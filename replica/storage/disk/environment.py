@@ -127,6 +127,26 @@ def measure(name: str, environment: Any, tables: dict[str, Any]) -> Usage:
     )
 
 
+class UsageCache:
+    """Calls `measure` only after a commit. The space checks poll, and measuring was a tenth of an idle replica's
+    bytecodes. Any thread may use it.
+    """
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+        self._last: tuple[tuple[Any, int, int], Usage] | None = None
+
+    def get(self, environment: Any, tables: dict[str, Any]) -> Usage:
+        """Return the environment's space usage as of its last commit."""
+        with environment.begin() as transaction:
+            # The owner may replace the environment, and adds a new table's handle after the commit.
+            version = environment, transaction.id(), len(tables)
+        last = self._last
+        if last is None or last[0] != version:
+            last = self._last = version, measure(self._name, environment, tables)
+        return last[1]
+
+
 def explain(path: Path, error: lmdb.Error | OSError, doing: str, effect: str = NOT_ACKNOWLEDGED) -> StorageError:
     """Translate an LMDB or OS error that occurred while ``doing`` something ("commit to the log").
 

@@ -47,7 +47,15 @@ from replica.consensus.interface import ProtocolSpec, Put, Record, Write
 from replica.driver.manifest import MANIFEST_KEY, META_TABLE, SnapshotManifest
 from replica.storage.data_directory import Identity
 from replica.storage.disk.boot import boot_id
-from replica.storage.disk.environment import KEY_BYTES_MAX, PAGE_BYTES, explain, measure, open_environment, open_tables
+from replica.storage.disk.environment import (
+    KEY_BYTES_MAX,
+    PAGE_BYTES,
+    UsageCache,
+    explain,
+    measure,
+    open_environment,
+    open_tables,
+)
 from replica.storage.disk.files import sync_directory, write_file
 from replica.storage.disk.space import Usage
 from replica.storage.errors import CorruptStorage, StorageError, WrongReplica
@@ -134,6 +142,7 @@ class LogEnvironment(ReplicaRecords):
         remove_copy(path)
         self._map_bytes = map_bytes
         self._wal: WalFile | None = None
+        self._usage = UsageCache("the log")
         self.environment = open_environment(path, map_bytes=map_bytes, sync=durability == "sync")
         try:
             self._prepare(identity, wal_bytes)
@@ -270,7 +279,7 @@ class LogEnvironment(ReplicaRecords):
                     self._start_checkpoint()
             finally:
                 self._lock.release()
-        usage = measure("the log", self.environment, self.tables)
+        usage = self._usage.get(self.environment, self.tables)
         return msgspec.structs.replace(usage, used_bytes=usage.used_bytes + self.pending_bytes)
 
     @property

@@ -12,7 +12,7 @@ from zlib import crc32
 
 import lmdb
 
-from replica.storage.disk.environment import DAMAGE, explain, measure, open_environment, open_tables
+from replica.storage.disk.environment import DAMAGE, UsageCache, explain, open_environment, open_tables
 from replica.storage.disk.space import Usage
 
 from .checksums import CHECKSUM_BYTES, CHECKSUM_MARKER, add_checksum, add_checksums
@@ -34,6 +34,7 @@ class LmdbStore(LmdbReader):
     def __init__(self, path: Path, *, map_bytes: int = STATE_MAP_BYTES) -> None:
         """Open the environment in the directory ``path``. Raises `StorageError`."""
         self.path = path
+        self._usage = UsageCache("the state")
         self._environment = open_environment(path, map_bytes=map_bytes, sync=False)
         try:
             self._tables: dict[str, Any] = open_tables(self._environment)
@@ -214,4 +215,4 @@ class LmdbStore(LmdbReader):
 
     def usage(self) -> Usage:
         """Return the environment's space usage as of its last commit."""
-        return measure("the state", self._environment, self._tables)
+        return self._usage.get(self._environment, self._tables)

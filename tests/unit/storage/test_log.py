@@ -10,6 +10,7 @@ import pytest
 from replica.consensus.interface import CorruptRecord, Discard, Put
 from replica.driver.manifest import MANIFEST_KEY, META_TABLE
 from replica.driver.protocol_driver import LAST_KEY
+from replica.storage.disk.environment import measure
 from replica.storage.errors import CorruptStorage, StorageError, StorageFull, SyncFailed, UnreadableRecord
 from replica.storage.log.envelope import HEADER, Envelope, RecordFault
 from replica.storage.log.log import LogEnvironment
@@ -471,4 +472,20 @@ def test_a_copy_that_lacks_a_commit_is_not_adopted(tmp_path):
     assert votes(log) == [1]
     assert log.adopt(log.copy())
     assert votes(log) == [1]
+    log.close()
+
+
+def test_usage_is_measured_once_per_commit(tmp_path, monkeypatch):
+    measured = []
+    monkeypatch.setattr(
+        "replica.storage.disk.environment.measure", lambda *arguments: measured.append(1) or measure(*arguments)
+    )
+    log = new_log(tmp_path / "log", wal_bytes=0)
+    before = log.usage()
+    assert log.usage() == before
+    assert len(measured) == 1
+    log.commit([[vote(number) for number in range(1000)]])
+    assert log.usage().used_bytes > before.used_bytes
+    assert log.usage() == measure("the log", log.environment, log.tables)
+    assert len(measured) == 2
     log.close()
