@@ -105,9 +105,10 @@ class Connection:
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._port = port
+        randomness = random.Random()
         self.engine: SessionEngine[Waiter] = SessionEngine(
             nonce=lambda: os.urandom(16),
-            jitter=random.Random().random,
+            jitter=randomness.random,
             abandoned=methodcaller("done"),
             client=f"synod-python/{__version__}",
             cluster=cluster,
@@ -131,7 +132,7 @@ class Connection:
         self.pings = Pings(self._wake, stall_s)
         self.on_cluster_change: Callable[[], None] = lambda: None
         """Called when the connected replica, the members or the protocol may have changed."""
-        self._idle_backoff = IdleBackoff()
+        self._idle_backoff = IdleBackoff(randomness)
         self._create_future = self._loop.create_future
         self._writes = self.engine.writes.queue
         self._add_read = self.engine.reads.add

@@ -2,7 +2,8 @@
 
 A client does not connect before its first operation. After that it stays connected even when idle, to receive
 membership updates: all members may be replaced, one by one, while it sends nothing. If its replica goes away it
-reconnects, with exponential backoff while none responds.
+reconnects, with exponential backoff while none responds. The pauses have jitter, because all idle clients of a replica
+lose it at the same moment.
 """
 
 from __future__ import annotations
@@ -10,6 +11,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final
+
+from replica.client.transport.discovery import Randomness
 
 __all__ = ["PAUSE_FIRST_S", "PAUSE_MAX_S", "IdleBackoff"]
 
@@ -20,9 +23,10 @@ PAUSE_MAX_S: Final = 30.0
 class IdleBackoff:
     """Backoff state of one connection."""
 
-    def __init__(self) -> None:
+    def __init__(self, randomness: Randomness) -> None:
         self._pause_s = 0.0
         """0 until the first connection."""
+        self._randomness = randomness
 
     def reset(self) -> None:
         """Restart the backoff after a successful handshake."""
@@ -35,7 +39,7 @@ class IdleBackoff:
             return False
         pause_s, self._pause_s = self._pause_s, min(2 * self._pause_s, PAUSE_MAX_S)
         try:
-            async with asyncio.timeout(pause_s):
+            async with asyncio.timeout(self._randomness.uniform(pause_s / 2, pause_s)):
                 await wait_for_work()
         except TimeoutError:
             return True
