@@ -36,7 +36,6 @@ def many_files():
     resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
-# After a kill all clients reconnect at once, which in one process needs a CPU to itself.
 @pytest.mark.parametrize(
     "kill",
     [
@@ -44,7 +43,11 @@ def many_files():
         pytest.param(True, id="leader killed", marks=pytest.mark.slow),
     ],
 )
-def test_five_thousand_sessions_write_and_none_is_lost(many_files, cluster, kill):
+def test_five_thousand_sessions_write_and_none_is_lost(many_files, cluster, kill, monkeypatch):
+    # Clients reconnect at their next write, `WRITING_MAX` at a time. If all did so while idle, one iteration of the
+    # event loop that they share here could outlast the handshake and keepalive timeouts, and all would start over.
+    monkeypatch.setattr("replica.client.transport.idle_backoff.PAUSE_FIRST_S", 3600.0)
+
     async def scenario():
         url, writing = ",".join(cluster.endpoints), asyncio.Semaphore(WRITING_MAX)
         stores = [connect_async(url, timeout_s=600, stall_s=120) for _ in range(SESSIONS)]
