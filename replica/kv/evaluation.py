@@ -9,6 +9,7 @@ Failure messages are stored in sessions and so are replicated state: rewording o
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from . import ranges
@@ -67,6 +68,9 @@ DELETED_KEY_BYTES_MAX: Final = 32 << 20
 log."""
 
 _DRAFTED_KEYS_PER_STEP: Final = STEP_RECORDS * SCANNED_KEYS_PER_COST
+
+_CREATED_AT_ONCE: Final = 32
+"""Operations of a large transaction whose keys are looked up together."""
 
 _INTERVAL: Final = (Range, DeleteRange)
 
@@ -136,7 +140,7 @@ class Evaluation(OperationChecks):
         super().__init__(system=system)
         self._history = history
         self._draft: dict[bytes, KeyValue | None] = {}
-        self._created: tuple[bytes, ...] = ()
+        self._created: list[bytes] = []
         """The keys of the draft that do not exist in the history."""
         self._deleted_bytes = 0
         self._revision = history.revision + 1  # of the writes, should there be any
@@ -208,6 +212,17 @@ class Evaluation(OperationChecks):
         previous = self._charge(before) if operation.previous else None
         self._write(operation.key, operation.value, before, operation.lease)
         return Written(self._revision, previous)
+
+    def _create(self, operations: Sequence[Simple]) -> list[Written]:
+        """Like `_put` for the leading operations that are plain puts of new keys, with one lookup for all."""
+        draft, revision, before = self._draft, self._revision, len(self._created)
+        unwritten = self._history.prefetch([put.key for put in operations if type(put) is Put])
+        for put in operations:
+            if type(put) is not Put or put.lease or put.if_revision or put.key not in unwritten or put.key in draft:
+                break
+            draft[put.key] = KeyValue(put.key, put.value, revision, revision, 1, 0)
+            self._created.append(put.key)
+        return [Written(revision, None)] * (len(self._created) - before)
 
     def _get(self, operation: Get) -> Got:
         if operation.revision == 0:
@@ -313,8 +328,14 @@ class Evaluation(OperationChecks):
         branch = operation.then if succeeded else operation.otherwise
         results: list[AnyResult] = []
         for index, simple in enumerate(branch):
+            if index < len(results):
+                continue
             if meter.step_due:
                 yield meter.take()
+            if not index % _CREATED_AT_ONCE and len(branch) - index >= _CREATED_AT_ONCE // 4:
+                results += self._create(branch[index : index + _CREATED_AT_ONCE])
+                if index < len(results):
+                    continue
             try:
                 if isinstance(simple, _INTERVAL):
                     results.append((yield from self._interval(simple)))
@@ -434,7 +455,7 @@ class Evaluation(OperationChecks):
     def _write(self, key: bytes, value: bytes, before: KeyValue | None, lease: int) -> None:
         if before is None:
             if key not in self._draft:
-                self._created += (key,)
+                self._created.append(key)
             self._draft[key] = KeyValue(key, value, self._revision, self._revision, 1, lease)
         else:
             self._draft[key] = KeyValue(key, value, before.create_revision, self._revision, before.version + 1, lease)

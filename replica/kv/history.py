@@ -292,8 +292,11 @@ class History:
 
     def _append(self, key: bytes, item: KeyValue | None, revision: int) -> bool:
         """Add a pending version, or for None a tombstone. Returns whether the key existed before."""
-        versions = self._pending[key] = self._versions(key)
-        self._plain.pop(key, None)
+        versions = self._cache.get(key)
+        if versions is None or key in self._plain or self._queued.keys:
+            versions = self._versions(key)
+            self._plain.pop(key, None)
+        self._pending[key] = versions
         _, _, existed, leased, _ = versions[-1]
         if item is None:
             versions.append((revision, 0, 0, 0, b""))
@@ -493,6 +496,25 @@ class History:
             versions = self._load(key)
         return versions
 
+    def prefetch(self, keys: Iterable[bytes]) -> set[bytes]:
+        """Cache keys in one lookup, which ends early at large values. Returns those that it found to have no record."""
+        self.index_queued_puts()
+        if len(self._cache) >= CACHED_KEYS_MAX:
+            self._evict()
+        cache, meter = self._cache, self.meter
+        wanted = sorted({key for key in keys if key not in cache and not key.startswith(SYSTEM_PREFIX)})
+        found = self._store.seek_many(HISTORY, record_keys(wanted, NEWEST), REVISION_BYTES) if wanted else []
+        meter.records += len(found)
+        unwritten: set[bytes] = set()
+        for key, record in zip(wanted, found, strict=False):
+            if record is None:
+                cache[key] = [_ABSENT]
+                unwritten.add(key)
+            else:
+                meter.bytes += len(record[0]) + len(record[1])
+                cache[key] = [_to_cached(version_at(*record, NEWEST))]
+        return unwritten
+
     def _evict(self) -> None:
         """Evict an eighth of the cache: the oldest keys that have nothing pending."""
         excess = len(self._cache) - CACHED_KEYS_MAX * 7 // 8
@@ -502,8 +524,7 @@ class History:
 
     def _load(self, key: bytes) -> list[CachedVersion]:
         """Look the key up in the store and cache it. The key has no pending versions."""
-        stored = self._stored(key, NEWEST)
-        versions: list[CachedVersion] = [stored if len(stored[4]) <= CACHED_VALUE_BYTES_MAX else (*stored[:4], None)]
+        versions = [_to_cached(self._stored(key, NEWEST))]
         if not key.startswith(SYSTEM_PREFIX):
             self._cache[key] = versions
         return versions
@@ -605,3 +626,7 @@ def _make_versions(versions: list[CachedVersion], puts: list[Any]) -> None:
         values = puts[1::2]
         numbers = range(version + 1, version + 1 + len(values))
         versions += zip(puts[::2], repeat(create or puts[0]), numbers, repeat(0), values, strict=False)
+
+
+def _to_cached(version: Version) -> CachedVersion:
+    return version if len(version[4]) <= CACHED_VALUE_BYTES_MAX else (*version[:4], None)

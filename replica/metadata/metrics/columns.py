@@ -11,7 +11,7 @@ import struct
 import zlib
 from collections.abc import AsyncIterator, Sequence
 from itertools import accumulate, takewhile
-from operator import attrgetter, sub
+from operator import attrgetter, itemgetter, sub
 from typing import Final
 
 from replica.client import Delete, Put, Range
@@ -33,9 +33,13 @@ COLUMNS_AT_ONCE: Final = 8
 
 by_step: Final = attrgetter("step")
 
+byte_planes: Final = itemgetter(*[slice(plane, None, 8) for plane in range(8)])
+"""Splits packed numbers of 64 bits into their first bytes, their second bytes, and so on."""
+
 _DELTA_TIMES: Final = b"\x01"
 _PLAIN_TIMES: Final = b"\x02"
 _BLOCK_PER_PLANE_POINTS: Final = 256
+_DEFLATE_LOOKAHEAD_BYTES: Final = 262
 
 
 def put_column(sequence: bytes, number: int, points: Sequence[Point]) -> Put:
@@ -53,9 +57,12 @@ def encode_column(points: Sequence[Point]) -> bytes:
         form, packed_times = _PLAIN_TIMES, struct.pack(f"<{count}q", *times)
     packed_steps = struct.pack(f"<{count}q", *map(sub, steps, [0, *steps]))
     packed_values = struct.pack(f"<{count}d", *[point.value for point in points])
-    planes = [packed[plane::8] for packed in (packed_steps, packed_values, packed_times) for plane in range(8)]
+    planes = byte_planes(packed_steps) + byte_planes(packed_values) + byte_planes(packed_times)
     if count < _BLOCK_PER_PLANE_POINTS:
-        return form + zlib.compress(b"".join(planes))
+        # A state that just holds the content compresses as well as the default, which takes 256 KB for each column.
+        bits = (24 * count + _DEFLATE_LOOKAHEAD_BYTES).bit_length()
+        stream = zlib.compressobj(wbits=bits, memLevel=bits - 6)
+        return form + stream.compress(b"".join(planes)) + stream.flush()
     stream = zlib.compressobj()
     blocks = [stream.compress(plane) + stream.flush(zlib.Z_BLOCK) for plane in planes]  # a Huffman code for each
     return b"".join([form, *blocks, stream.flush()])

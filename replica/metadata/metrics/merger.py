@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import Context
 from dataclasses import dataclass
@@ -207,8 +207,7 @@ class Merger:
             names = part.names
             is_first = len(names) >= PROBED_METRICS_MIN and not await self._has_summaries(rewrite)
             for batch in batched(names, METRICS_AT_ONCE):
-                keys = [self._keys.summary(rewrite.owner, name, MERGED_WRITER) for name in batch]
-                stored = [None] * len(keys) if is_first else await self._db.fetch_all(keys, rewrite.revision)
+                stored = [None] * len(batch) if is_first else await self._summaries_of(rewrite, batch)
                 plans = map(partial(self._metric_writes, rewrite, part, grown), batch, stored)
                 # A new metric reads nothing, so it needs no task.
                 for writes in await asyncio.gather(*plans) if any(stored) else [await plan for plan in plans]:
@@ -222,6 +221,10 @@ class Merger:
         for sequence in sorted(grown):
             await rewrite.add(await envelopes.extension_writes(self._db, sequence, rewrite.revision))
             self._report_progress()
+
+    async def _summaries_of(self, rewrite: Rewrite, names: Iterable[str]) -> Sequence[KeyValue | None]:
+        keys = [self._keys.summary(rewrite.owner, name, MERGED_WRITER) for name in names]
+        return await self._db.fetch_all(keys, rewrite.revision)
 
     async def _has_summaries(self, rewrite: Rewrite) -> bool:
         prefix = self._keys.summaries_of(rewrite.owner)

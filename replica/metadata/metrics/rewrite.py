@@ -36,7 +36,7 @@ class Rewrite:
 
     async def add(self, writes: Sequence[Simple]) -> None:
         """Enqueue writes that must commit together."""
-        size = sum(len(write.value) for write in writes if isinstance(write, Put))
+        size = sum([len(write.value) for write in writes if type(write) is Put])
         if len(self._writes) + len(writes) > WRITES_MAX or self._bytes + size > BYTES_MAX:
             await self.flush()
         self._writes += writes

@@ -23,6 +23,7 @@ from replica.client import KeyValue, Put, Range
 from replica.client.ranges import FEW_KEYS, successor
 from replica.kv.operations import Add, prefix_end
 from replica.metadata.errors import StaleRevision
+from replica.metadata.metrics.columns import byte_planes
 from replica.metadata.metrics.name_lists import RowCompressor, decompress, list_digest
 from replica.metadata.model import Point
 from replica.metadata.storage.codec import encode
@@ -57,19 +58,19 @@ _names = msgspec.msgpack.Decoder(list[str])
 class _StepMetrics(Mapping[str, list[Point]]):
     """The points of a row of one step, created on access. They take 8 bytes each, and 250 in a dict of lists."""
 
-    __slots__ = ("_positions", "_step", "_time_ms", "_values")
+    __slots__ = ("numbers", "positions", "step", "time_ms")
 
     def __init__(self, positions: dict[str, int], step: int, time_ms: int, values: Sequence[float]) -> None:
-        self._positions, self._step, self._time_ms, self._values = positions, step, time_ms, values
+        self.positions, self.step, self.time_ms, self.numbers = positions, step, time_ms, values
 
     def __getitem__(self, name: str) -> list[Point]:
-        return [Point(self._step, self._values[self._positions[name]], self._time_ms)]
+        return [Point(self.step, self.numbers[self.positions[name]], self.time_ms)]
 
     def __iter__(self) -> Iterator[str]:
-        return iter(self._positions)
+        return iter(self.positions)
 
     def __len__(self) -> int:
-        return len(self._positions)
+        return len(self.positions)
 
 
 class Row(NamedTuple):
@@ -149,7 +150,18 @@ class Tail:
 
     def points(self, name: str, watermark: int) -> list[Point]:
         """Return a metric's points in those rows, in commit order."""
-        return [point for row in self.rows_of(name, watermark) for point in row.metrics[name]]
+        return points_in(self.rows_of(name, watermark), name)
+
+
+def points_in(rows: Iterable[Row], name: str) -> list[Point]:
+    """Return a metric's points in rows that all have it."""
+    points: list[Point] = []
+    for row in rows:
+        if type(metrics := row.metrics) is _StepMetrics:  # spares a call and a list for each point
+            points.append(Point(metrics.step, metrics.numbers[metrics.positions[name]], metrics.time_ms))
+        else:
+            points += metrics[name]
+    return points
 
 
 def _encode_row(metrics: dict[str, list[Point]]) -> tuple[bytes, int]:
@@ -158,8 +170,8 @@ def _encode_row(metrics: dict[str, list[Point]]) -> tuple[bytes, int]:
     if len(points) < len(metrics) or len({(point.step, point.time_ms) for point in points}) > 1:
         return encode(metrics), zlib.Z_BEST_SPEED
     values = struct.pack(f"<{len(points)}d", *[point.value for point in points])
-    planes = b"".join(values[plane::8] for plane in range(8))
-    return encode((points[0].step, points[0].time_ms, list(metrics), planes)), zlib.Z_DEFAULT_COMPRESSION
+    content = encode((points[0].step, points[0].time_ms, list(metrics), b"".join(byte_planes(values))))
+    return content, zlib.Z_DEFAULT_COMPRESSION
 
 
 class RowDecoder:

@@ -23,7 +23,7 @@ from replica.client import Delete, KeyValue, Put
 from replica.metadata.arguments import as_tuple, id_of
 from replica.metadata.batching import map_concurrently
 from replica.metadata.metrics.columns import by_step
-from replica.metadata.metrics.rows import Row, TailReader
+from replica.metadata.metrics.rows import Row, TailReader, points_in
 from replica.metadata.metrics.tail_summaries import TailSummaryStore
 from replica.metadata.model import MetricSummary, Point, Ref
 from replica.metadata.results import Summaries
@@ -146,7 +146,7 @@ def collect_rows(
     """Like `add_rows`, and also return the points in commit order."""
     collected: list[Point] = []
     for from_mlflow, group in groupby(rows, key=attrgetter("from_mlflow")):
-        points = [point for row in group for point in row.metrics[name]]
+        points = points_in(group, name)
         summary = add_points(summary, name, points, rows[-1].revision, from_mlflow=from_mlflow)
         collected += points
     return summary, collected
@@ -168,11 +168,10 @@ def index_entries(keys: Keys, owner: int, writer: int, of: WriterSummary | None)
     values = [("last", of.last), ("min", of.min), ("max", of.max)]
     if of.latest is not None:
         values.append(("last", of.latest.value))
-    return {
-        keys.value_entry(statistic_index(each, of.name), value, owner, writer): None
-        for each, value in values
-        if value is not None and not math.isnan(value)
-    }
+    numbers = [
+        (statistic_index(each, of.name), value) for each, value in values if value is not None and not math.isnan(value)
+    ]
+    return dict.fromkeys(keys.number_entries(numbers, owner, writer))
 
 
 def stored_entries(keys: Keys, owner: int, item: KeyValue) -> dict[bytes, None]:

@@ -10,13 +10,14 @@ from __future__ import annotations
 
 import hashlib
 import re
+from collections.abc import Iterable
 from typing import Any, Final
 
 from replica.metadata.arguments import as_text, one_of
 from replica.metadata.errors import InvalidValue
 from replica.metadata.model import KINDS, REPEATED_NAMES, SERIAL_BITS, EdgeKind, TypeDef, Version
 from replica.metadata.storage.file_paths import GROUP_BYTES, FilePath, hash_path
-from replica.metadata.storage.index_keys import encode_value
+from replica.metadata.storage.index_keys import encode_value, rank_of
 
 LAYOUT_2: Final = 2
 """Adds metric summaries. No store is upgraded beyond it implicitly."""
@@ -96,6 +97,10 @@ def encode_text(text: str) -> bytes:
     if len(content) <= PLAIN_BYTES_MAX:
         return b"=" + content
     return b"#" + hashlib.sha256(content).hexdigest().encode()
+
+
+def _hash_field(field: str) -> bytes:
+    return hashlib.sha256(field.encode()).hexdigest()[:12].encode()
 
 
 def type_number(identity: int) -> int:
@@ -214,7 +219,7 @@ class Keys:
 
     def index(self, number: int, field: str) -> bytes:
         """The prefix of a property index."""
-        return self.indexes + b"%04x/" % number + hashlib.sha256(field.encode()).hexdigest()[:12].encode() + b"/"
+        return self.indexes + b"%04x/" % number + _hash_field(field) + b"/"
 
     def index_entry(self, number: int, field: str, value: Any, identity: int) -> bytes:
         return self.index(number, field) + encode_value(value) + hexadecimal(identity)
@@ -427,12 +432,17 @@ class Keys:
 
     def value_index(self, number: int, field: str) -> bytes:
         """The prefix of the index of a tag or a metric statistic, for one type."""
-        return self.values + b"%04x/" % number + hashlib.sha256(field.encode()).hexdigest()[:12].encode() + b"/"
+        return self.values + b"%04x/" % number + _hash_field(field) + b"/"
 
     def value_entry(self, field: str, value: Any, owner: int, writer: int = 0) -> bytes:
         """An entry of such an index. Each writer has its own entries, so it never removes another's."""
         begin = self.value_index(type_number(owner), field)
         return begin + encode_value(value) + hexadecimal(owner) + hexadecimal(writer)
+
+    def number_entries(self, numbers: Iterable[tuple[str, float]], owner: int, writer: int) -> list[bytes]:
+        """The `value_entry` of each field and number, without repeating what they share."""
+        begin, end = self.values + b"%04x/" % type_number(owner), b"%016x%016x" % (owner, writer)
+        return [b"%b%b/n%016x%b" % (begin, _hash_field(field), rank_of(value), end) for field, value in numbers]
 
     def tagged_with(self, number: int, name: str, value: str) -> bytes:
         """The prefix of the index entries of a type's objects that have a tag with this value."""

@@ -1,8 +1,12 @@
 """Conditions, branches, and one revision for everything."""
 
+import random
+
 import pytest
 
+from replica.kv.evaluation import Evaluation
 from replica.kv.operations import (
+    SYSTEM_PREFIX,
     Add,
     Added,
     Compact,
@@ -20,7 +24,7 @@ from replica.kv.operations import (
     Unchanged,
 )
 
-from .support import Replica, codes
+from .support import Replica, codes, memory_store
 
 
 def holds(replica: Replica, *conditions: Condition) -> bool:
@@ -174,3 +178,27 @@ def test_a_lost_update_is_caught(replica):
     assert replica.one(write).succeeded
     assert not replica.one(write).succeeded
     assert replica.one(Add(b"n", 1)) == Added(3, 3)
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_new_keys_that_are_written_together_have_the_results_of_single_puts(replica, monkeypatch, seed):
+    def run(replica):
+        rng, results = random.Random(seed), []
+
+        def draw(turn):
+            key = b"%d" % rng.randrange(100 * turn + 100)
+            if rng.random() < 0.9:
+                return Put(key, rng.randbytes(rng.choice([1, 2000])), previous=rng.random() < 0.5)
+            failing = [Put(key, b"", if_revision=1), Put(key, b"", lease=9), Put(SYSTEM_PREFIX + key, b"")]
+            return rng.choice([Delete(key), Get(key), Range(b"", b"", count_only=True), *failing[: turn % 4]])
+
+        for turn in range(12):
+            results += replica.do(draw(turn), Transaction((), tuple(draw(turn) for _ in range(rng.randrange(70)))))
+            if turn % 3 == 0:
+                replica.restart()
+        return results, replica.one(Range(b"", b""))
+
+    together = run(replica)
+    monkeypatch.setattr(Evaluation, "_create", lambda *_: [])
+    with memory_store() as store:
+        assert together == run(Replica(store))

@@ -40,7 +40,7 @@ async def read(md, run, name, **bounds):
     return [point async for point in md.metric(run, name, **bounds)]
 
 
-@pytest.mark.parametrize("count", [1, 7, 300])
+@pytest.mark.parametrize("count", [1, 7, 255, 300])
 def test_a_column_keeps_every_bit(count):
     rng = random.Random(count)
     values = [math.nan, -0.0, math.inf, 5e-324, *struct.unpack("9d", rng.randbytes(72))]
@@ -359,3 +359,9 @@ async def test_repeated_names_are_stored_once_and_go_with_their_run(md):
         await md.store.put(name_list.key, name_list.value)
     await md.delete(run.id)
     assert not await stored(md, md.keys.name_lists)
+
+
+async def test_the_index_entries_of_numbers_are_those_of_any_value(md):
+    numbers = [("min:é", value) for value in (-math.inf, -1.5, -0.0, 5e-324, math.inf)]
+    expected = [md.keys.value_entry(field, value, 2**50 + 3, 2**64 - 3) for field, value in numbers]
+    assert md.keys.number_entries(numbers, 2**50 + 3, 2**64 - 3) == expected
