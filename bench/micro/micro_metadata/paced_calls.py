@@ -42,7 +42,7 @@ def request(url: str, path: str, body: Mapping[str, Any] | None = None, token: s
     """Send a request on a new connection, as a client does after a pause. Raises `OSError` unless it succeeds."""
     headers = {"Content-Type": "application/json"} | ({"Authorization": f"Bearer {token}"} if token else {})
     with closing(http.client.HTTPConnection(urlsplit(url).netloc, timeout=TIMEOUT_S)) as connection:
-        connection.request("POST" if body else "GET", path, body and msgspec.json.encode(body), headers)
+        connection.request("POST" if body else "GET", path, msgspec.json.encode(body) if body else None, headers)
         response = connection.getresponse()
         content = response.read()
     if response.status != http.HTTPStatus.OK:
