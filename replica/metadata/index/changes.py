@@ -11,6 +11,7 @@ from replica.metadata.index import topics
 from replica.metadata.index.definitions import Aspect, Key
 from replica.metadata.index.sql import insert_rows, scalar
 from replica.metadata.storage.keys import EdgeCode, Keys, leading_id, trailing_id, type_number
+from replica.metadata.storage.trace_keys import TraceKeys
 
 _KEEP_LATEST = "ON CONFLICT (entry, aspect) DO UPDATE SET revision = max(revision, excluded.revision)"
 
@@ -73,7 +74,7 @@ class ChangeParser:
     """Knows which families of keys hold which aspects."""
 
     def __init__(self, keys: Keys) -> None:
-        self._keys = keys
+        self._keys, self._trace_keys = keys, TraceKeys(keys)
         self._aspects = {
             keys.objects: Aspect.OBJECT.value,
             keys.assets: Aspect.OBJECT.value,
@@ -87,14 +88,14 @@ class ChangeParser:
 
     def add(self, changes: ChangeSet, batch: WatchBatch) -> None:
         """Add the writes of one revision."""
-        keys, revision, width = self._keys, batch.revision, len(self._keys.objects)
+        keys, revision = self._keys, batch.revision
         for event in batch.events:
             key = event.item.key
             try:
-                if (aspect := self._aspects.get(family := key[:width])) is not None:
+                if (aspect := self._aspects.get(family := keys.family(key))) is not None:
                     owner: Key = _checked(leading_id(family, key))
                 elif key.startswith(keys.traces):
-                    family, aspect, owner = keys.traces, Aspect.OBJECT.value, key[len(keys.traces) :].hex()
+                    family, aspect, owner = keys.traces, Aspect.OBJECT.value, self._trace_keys.record_pointer(key).hex()
                 elif family == keys.names:
                     aspect, owner = Aspect.OBJECT.value, key.hex()
                 elif family == keys.versions and event.item.value:

@@ -49,6 +49,10 @@ class TraceKeys:
     def record(self, pointer: bytes) -> bytes:
         return self._keys.traces + pointer
 
+    def record_pointer(self, record: bytes) -> bytes:
+        """The inverse of `record`."""
+        return record[len(self._keys.traces) :]
+
     def entry(self, experiment: int, place: bytes = b"", term: bytes = b"") -> bytes:
         """The record at a position, or its entry in the index of a term. Without a position, the prefix of all."""
         return (self._keys.trace_terms if term else self._keys.traces) + pointer_to(experiment, term + place)

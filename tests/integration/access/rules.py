@@ -5,7 +5,7 @@ from enum import Flag, auto
 from replica.kv import operations as kv
 from replica.kv.auth.records import Permission, Token
 from tests.support.mlflow_routes import READS, WRITES
-from tests.unit.console.test_page_budgets import PAGES
+from tests.unit.console.test_page_budgets import MEDIA_PAGES, PAGES
 
 
 class Right(Flag):
@@ -127,10 +127,10 @@ ETCD_PAGES = {"/metrics": ANY, **dict.fromkeys(("/version", "/health", "/livez",
 MLFLOW = {route: READ if sample.rounds else OPEN for route, sample in READS.items()} | dict.fromkeys(WRITES, WRITE)
 
 CONSOLE = {
-    **{f"GET {route}": (READ, url or route) for route, (_, url) in PAGES.items()},
+    **{f"GET {route}": (READ, url or route) for route, (_, url) in (PAGES | MEDIA_PAGES).items()},
     **{f"GET {route}": (READ, route) for route in ("/live", "/live.json")},
     "GET /cluster": (ANY, "/cluster"),
-    **{f"GET {route}": (OPEN, route) for route in ("/", "/ready", "/sign-in", "/plotly.js")},
+    **{f"GET {route}": (OPEN, route) for route in ("/", "/ready", "/sign-in", "/plotly.js", "/figure-frame")},
     "GET /static": (OPEN, "/static/console.css"),
     "POST /change/{id:int}/{what}": (WRITE, "/change/{run}/tag"),
     "POST /change/{id:int}/purge": (WRITE, "/change/{spare}/purge"),

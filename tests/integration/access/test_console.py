@@ -116,7 +116,7 @@ async def test_rights_are_probed_at_replicas_that_cannot_report_them(site, monke
     class Unknown(kv.Operation, frozen=True, tag=127):
         """What `WhoAmI` is to release 0.3.0."""
 
-    monkeypatch.setattr("replica.client.auth.kv", SimpleNamespace(WhoAmI=Unknown))
+    monkeypatch.setattr("replica.client.auth.kv", SimpleNamespace(WhoAmI=Unknown, ReasonCode=kv.ReasonCode))
     await upload_to_new_run(site.ann, ANN)
     listings = [await site.ann.get(FILES, headers=authorization(token)) for token in (ROOT, ANN, BOB)]
     assert [listing.status_code for listing in listings] == [200, 403, 403]

@@ -39,6 +39,7 @@ from tests.support.etcd import StreamClient
 from tests.support.etcd_auth import UsersClient, path_of, request_of
 from tests.support.mlflow_routes import SAMPLES, Scenario, served_routes
 from tests.support.nodes import nodes
+from tests.unit.console.test_page_budgets import log_media
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -335,12 +336,13 @@ async def test_console_routes(site, console, tmp_path, monkeypatch):
         await run.log_artifact(path)
         model = await run.log_model(path, "m")
     (experiment,) = await md.contexts_of(run.id)
+    media = await log_media(md)
     routes = rules.CONSOLE | {"GET /mlflow-ui": (rules.READ, "/mlflow-ui")}
     if console.has_teams:  # anyone may sign in, to see which teams they are in
         routes["POST /sign-in"] = (rules.ANY, "/sign-in")
     async for caller in console_callers(site, console):
         spare = await md.put_artifact(FILE_TYPE, name="spare")
-        ids = {"run": run.id, "model": model.id, "experiment": experiment.id, "spare": spare.id}
+        ids = {"run": run.id, "model": model.id, "experiment": experiment.id, "spare": spare.id, **media}
         form = sign_in_fields(caller.token)
         form |= {"name": "tag", "value": caller.name, "runs": run.id, f"name-{run.id}": caller.name, "confirmed": "1"}
         console.cookies.clear()

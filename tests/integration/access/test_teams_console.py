@@ -27,6 +27,7 @@ from tests.support.mlflow import console_process, mlflow_python, run_script
 from tests.support.mlflow_routes import API, NATIVE, Scenario
 from tests.support.nodes import nodes
 from tests.support.s3 import BUCKET, s3_server
+from tests.unit.console.test_page_budgets import log_media
 
 ROOT, ANN, BOB = (password_token(name, "secret") for name in ("root", "ann", "bob"))
 
@@ -108,12 +109,14 @@ async def test_the_ids_and_paths_of_another_team_lead_nowhere_under_ones_own_url
         await run.log_artifact(tmp_path / "notes.txt")
         model = await run.log_model(tmp_path / "notes.txt", "m")
     (experiment,) = await site.md.contexts_of(run.id)
-    ids = {"run": run.id, "model": model.id, "experiment": experiment.id}
+    ids = {"run": run.id, "model": model.id, "experiment": experiment.id, **await log_media(site.md, "classified")}
     pages = [url.format(**ids) for route, (_, url) in rules.CONSOLE.items() if route[:3] == "GET" and url != "/live"]
     reads = [route for route, needed in rules.MLFLOW.items() if needed != rules.WRITE]
 
     async def leaks(token, routes):
-        responses = [await client.get(url, headers=bearer(token)) for url in pages if url != "/plotly.js"]
+        responses = [
+            await client.get(url, headers=bearer(token)) for url in pages if url not in {"/plotly.js", "/figure-frame"}
+        ]
         responses += [await ours.send(client, route) for route in routes]
         assert max(response.status_code for response in responses) < 500
         return [str(response.url) for response in responses if "classified" in response.text]

@@ -11,8 +11,9 @@ from replica.metadata import AsyncMetadata
 
 
 @pytest.fixture(autouse=True)
-def no_index_upkeep(monkeypatch):
-    """The index would reload values at any time, and a meter would count that for the request of the moment."""
+def no_upkeep(monkeypatch):
+    """The index and the sweeper read on timers, and a meter would count that for the request of the moment."""
+    monkeypatch.setattr("replica.metadata.metrics.sweeper.CHECK_EVERY_S", 3600)
     monkeypatch.setattr("replica.metadata.index.engine.UPKEEP_INTERVAL_S", 3600)
 
 

@@ -71,11 +71,17 @@ async def test_pages_keep_their_budgets(console, tmp_path):
 
 
 async def test_the_pages_of_media_keep_their_budgets(console):
-    md = console.md
+    await check_budgets(console, MEDIA_PAGES, **await log_media(console.md))
+
+
+async def log_media(md, text="t"):
+    """Return the ids for the URLs of `MEDIA_PAGES`."""
     async with md.execution("synod.run") as media:
-        await media.log({"t": synod.Table([[1]]), "f": Figure(layout={"template": None}), "h": [1, 2]})
+        await media.log(
+            {text: synod.Table([[text]]), "f": Figure(layout={"template": None, "title": text}), "h": [1, 2]}
+        )
     files = {name.partition("/")[0]: file.id for name, file in (await md.files(media.id)).items()}
-    await check_budgets(console, MEDIA_PAGES, media=media.id, **files)
+    return {"media": media.id, **files}
 
 
 async def check_budgets(console, pages, **ids):

@@ -24,6 +24,7 @@ async def test_a_busy_replica_checkpoints_later_but_within_twice_the_interval(mo
         state=SimpleNamespace(ordered=None, checkpoint=lambda: None, machine=SimpleNamespace(gc_pending=False)),
         metrics=SimpleNamespace(checkpoints=0),
         spawn=asyncio.create_task,
+        started=True,
     )
     disk = SimpleNamespace(
         writer=SimpleNamespace(statistics=SimpleNamespace(bytes=0)), storage=SimpleNamespace(needs_compaction=False)

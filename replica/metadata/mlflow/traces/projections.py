@@ -109,9 +109,9 @@ class TraceProjections:
         return list(map(read, await self._table.fetch(list(map(bytes.fromhex, keys)), revision)))
 
     async def _list(self, experiment: int, revision: int) -> list[str]:
-        prefix, begin = self._table.keys.entry(experiment), len(self._db.keys.traces)
+        prefix = self._table.keys.entry(experiment)
         pages = self._db.scan(prefix, prefix_end(prefix), revision, keys_only=True)
-        return [item.key[begin:].hex() async for page in pages for item in page]
+        return [self._table.keys.record_pointer(item.key).hex() async for page in pages for item in page]
 
     async def _select(self, keys: Sequence[str], revision: int) -> Iterable[str]:
         records = [self._table.keys.record(bytes.fromhex(key)) for key in keys]
