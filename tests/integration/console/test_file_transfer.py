@@ -316,10 +316,11 @@ def test_a_file_waits_while_the_store_has_not_said_where_it_belongs(site, monkey
     async def no_answer(*_):
         raise synod.Unavailable("no replica answers")
 
+    read_root = artifact_root.read_root
+    monkeypatch.setattr(artifact_root, "read_root", no_answer)  # a run first asks when it starts, for its link
     with site.run() as run:
-        with monkeypatch.context() as patch:
-            patch.setattr(artifact_root, "read_root", no_answer)
-            assert run.log_artifact(b"1", "a") is None
+        assert run.log_artifact(b"1", "a") is None
+        monkeypatch.setattr(artifact_root, "read_root", read_root)
         run.flush()
         assert site.stored() == ["a"]
     assert not (site.home / "artifacts").exists()
@@ -517,7 +518,10 @@ def test_a_bucket_is_reached_presigned_or_else_through_the_console(site, monkeyp
             run.log_model(large.parent, name="net")
         assert contents(site.download("net")) == contents(large.parent)
         presigned = [(method, headers) for method, url, headers in site.requests if url.startswith(bucket)]
-        assert [method for method, _ in presigned] == ["PUT"] * 3 + ["GET"] * 11
+        # A busy S3 server may fail a part, which is then sent again.
+        parts = {url.partition("partNumber=")[2][:1] for _, url, _ in site.requests if "partNumber=" in url}
+        assert parts == {"1", "2", "3"}
+        assert [method for method, _ in presigned if method != "PUT"] == ["GET"] * 11
         assert not any("Authorization" in headers for _, headers in presigned)
         assert (site.count("PUT", "content"), site.count("GET", "content")) == (1, 1)
 
