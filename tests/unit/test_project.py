@@ -90,8 +90,6 @@ def test_objects_are_composed_and_not_built_from_chains_of_base_classes(package)
     """A class may specialize one class or interface of the project. Exception hierarchies are exempt."""
     chains = {}
     for found in pkgutil.walk_packages(importlib.import_module(package).__path__, f"{package}."):
-        if found.name.endswith(".tensorboard.events"):  # the tests lack that extra
-            continue
         module = importlib.import_module(found.name)
         for name, cls in inspect.getmembers(module, inspect.isclass):
             bases = [base.__name__ for base in cls.__mro__[1:] if base.__module__.startswith(("replica.", "deploy."))]

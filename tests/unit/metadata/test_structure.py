@@ -63,7 +63,7 @@ def test_delegated_coroutines_are_coroutine_functions():
 
 def test_only_errors_and_the_stored_objects_inherit_from_project_classes():
     for found in pkgutil.walk_packages(replica.metadata.__path__, "replica.metadata."):
-        if ".examples." not in found.name and ".tensorboard." not in found.name:  # the tests lack that extra
+        if ".examples." not in found.name:
             for _, cls in inspect.getmembers(importlib.import_module(found.name), inspect.isclass):
                 if cls.__module__ == found.name and not issubclass(cls, Exception | Object):
                     assert not [base for base in cls.__mro__[1:] if base.__module__.startswith("replica.")], cls
