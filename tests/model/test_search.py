@@ -4,7 +4,7 @@ import secrets
 
 import pytest
 
-from tests.model import clusters
+from tests.model import clusters, internals
 from tests.model.machine import Search
 from tests.support.sweeps import sweep
 
@@ -27,3 +27,18 @@ def test_they_agree_while_replicas_lag_and_are_killed(tmp_path):
             error.add_note(f"Repeat it with: python -m tests.model --replicas --thorough --steps 900 --seed {seed}")
             raise
         assert cluster.before_step.kills
+
+
+def test_a_logged_file_that_an_upload_has_changed_is_older_than_that_upload(tmp_path):
+    job = {"name": "tuned", "experiment": "vision", "key": "job", "host": "host-a", "step": None, "reopen": True}
+    with clusters.in_process(tmp_path) as cluster, internals.without_background_uploads():
+        state = Search(cluster, thorough=True).machine()
+        try:
+            state.first_training(work=[], end=None, **job)
+            state.register_logged_file(attempt=0, by_run=False, logged="file", name="vit")
+            state.upload_into_source(ranks=1, source=0, via="POST upload-artifact")
+            state.prune(keep=1, pattern=None, run=0, via="Metadata.prune")
+            (run,) = state.world.model.runs
+            assert [file.uploaded for file in run.files] == [True]
+        finally:
+            state.teardown()

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from fnmatch import fnmatchcase
 
 from replica.metadata.model import FILE_TYPE, LOGGED_PROPERTY, MODEL_TYPE, PURGED, Artifact, late_attempt
+from replica.metadata.objects.file_registry import MANIFEST
 from replica.metadata.storage.file_paths import enclosing_paths
 
 
@@ -28,13 +29,18 @@ def superseded(outputs: Iterable[Artifact], keep: int, pattern: str | None) -> l
     for by_time in series.values():
         # The orders differ if a run was resumed under another clock, or MLflow's client has overwritten a file.
         in_order = [output for output in by_time if not late_attempt(output)]
-        commits = iter(sorted(in_order, key=lambda output: output.created if output.asset else output.revision))
+        commits = iter(sorted(in_order, key=_commit_revision))
         by_commit = [output if late_attempt(output) else next(commits) for output in by_time]
         # The backlog of one rank may arrive after another rank's last shards.
         by_logging = sorted(by_time, key=_logged_time)
         kept = {identity for order in (by_time, by_commit, by_logging) for identity in _last(order, keep, pattern)}
         ids += [output.id for output in by_time if output.id not in kept]
     return ids
+
+
+def _commit_revision(output: Artifact) -> int:
+    """Only the record of an upload is rewritten for new bytes. Others change too when an upload enters their files."""
+    return output.created if output.asset or MANIFEST in output.custom else output.revision
 
 
 def _logged_time(output: Artifact) -> float:
