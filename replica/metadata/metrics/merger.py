@@ -150,6 +150,10 @@ class Merger:
             if len(self._tasks) > OBJECTS_AT_ONCE:
                 await self.wait(left)
 
+    def is_busy(self, key: int) -> bool:
+        """Return True if background work with this key is under way."""
+        return key in self._tasks
+
     async def wait(self, owner: int | None = None) -> None:
         """Wait for the background work on an object, or for all."""
         if tasks := [task for key, task in self._tasks.items() if owner in {None, key}]:

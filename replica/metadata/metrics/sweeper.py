@@ -9,6 +9,7 @@ Neither the lock nor the clock is needed for correctness: concurrent merges conf
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import math
 import zlib
@@ -36,6 +37,11 @@ DENIED_S: Final = 3600.0
 """How long a client that may not write leaves sweeping to others."""
 
 LOCK_TTL_S: Final = 15.0
+
+SWEPT_AT_ONCE: Final = 2
+BUSY_SHARE: Final = 0.25
+"""A sweep in the background merges for this share of the time. A merge costs the replicas as much as 15 uploads, so
+hundreds in a row would delay all requests by seconds."""
 
 _TASK: Final = 0
 """In place of an object's id, names the background task."""
@@ -70,7 +76,7 @@ class Sweeper:
 
     async def assist(self, tails: int) -> None:
         """Like `notice`, for a writer that may exit at once: it merges a few tails, and so more than it leaves."""
-        if tails > merger.IDLE_TAILS_MAX:
+        if tails > merger.IDLE_TAILS_MAX and not self._merger.is_busy(_TASK):
             self.start(merger.OBJECTS_AT_ONCE)
             await self._merger.wait(_TASK)
 
@@ -79,7 +85,7 @@ class Sweeper:
 
         async def sweep() -> None:
             try:
-                await self.sweep(most)
+                await self.sweep(most, paced=most is None)
             except (PermissionDenied, Unauthenticated):
                 self._next_check = now() + DENIED_S
 
@@ -87,7 +93,7 @@ class Sweeper:
             self._next_check = now() + CHECK_EVERY_S
             self._merger.spawn(_TASK, sweep)
 
-    async def sweep(self, most: int | None = None) -> int:
+    async def sweep(self, most: int | None = None, *, paced: bool = False) -> int:
         """Merge the idle tails, or the ``most`` oldest, if that is due and no other process does. Returns how many."""
         db, keys = self._db, self._keys
         await db.open_nearby()
@@ -104,10 +110,14 @@ class Sweeper:
         async with db.store.lease(LOCK_TTL_S) as lease:
             if not await self._put(keys.sweep_lock, marked, lease.id):
                 return 0
-            merged = 0
-            for owners in batched(idle[:most], merger.OBJECTS_AT_ONCE):
+            merged, busy_s = 0, 0.0
+            for owners in batched(idle[:most], SWEPT_AT_ONCE if paced else merger.OBJECTS_AT_ONCE):
+                if paced:
+                    await asyncio.sleep(busy_s * (1 / BUSY_SHARE - 1))
                 lease.check()
+                began = now()
                 count = sum(await map_concurrently(self._merge, owners))
+                busy_s = now() - began
                 self._merger.counts.swept += count
                 merged += count
             if most is None or len(idle) <= most or not merged:

@@ -1,6 +1,8 @@
 """Who merges the points of idle runs, and that one process at a time does."""
 
 import asyncio
+import itertools
+from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
@@ -9,6 +11,7 @@ from replica.client.errors import PermissionDenied
 from replica.console import Settings, create_app
 from replica.metadata import AsyncMetadata, Point
 from replica.metadata.metrics import merger, rewrite, sweeper
+from tests.support.nodes import eventually
 from tests.unit.metadata.points.test_columns import read, stored
 
 
@@ -131,6 +134,29 @@ async def test_without_a_console_a_client_that_finds_many_tails_sweeps(md, monke
         await client.backend.merger.wait()
     else:  # its process may exit at once
         await client.log_metrics(await md.put_execution("Train"), {"loss": [(0, 1.0)]})
+    assert not set(idle) & set(await tails(md))
+
+
+async def test_a_sweep_in_the_background_pauses_between_few_merges_and_holds_up_no_upload(md, monkeypatch):
+    idle, client = await leave_tails(md, 5), AsyncMetadata(md.store)
+    await let_time_pass(md)
+    monkeypatch.setattr(merger, "IDLE_TAILS_MAX", 1)
+    monkeypatch.setattr(sweeper, "CHECK_EVERY_S", 0)
+    seconds, pauses, resumed = itertools.count(), [], asyncio.Event()
+
+    async def pause(duration_s):
+        if duration_s:
+            pauses.append((duration_s, client.backend.merger.counts.swept))
+            await resumed.wait()
+
+    monkeypatch.setattr(sweeper, "now", lambda: next(seconds))
+    monkeypatch.setattr(sweeper, "asyncio", SimpleNamespace(sleep=pause))
+    client.backend.sweeper.start()
+    await eventually(lambda: pauses, "the first pause")
+    await client.log_metrics(await md.put_execution("Train"), {"loss": [(0, 1.0)]})
+    resumed.set()
+    await client.backend.merger.wait()
+    assert pauses == [(3, 2), (3, 4)]
     assert not set(idle) & set(await tails(md))
 
 
