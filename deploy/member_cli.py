@@ -244,9 +244,17 @@ def drain(target: ClusterTarget, *, replica: str, undo: bool) -> None:
     """
     which = resolve_replica(replica, lambda: target.members().leader()[0])
     members = target.members()
-    address = next((at for at, reply in members.statuses().items() if reply.replica == which), None)
+    statuses = members.statuses()
+    address = next((at for at, reply in statuses.items() if reply.replica == which), None)
     if address is None:
         raise click.ClickException(f"replica {which} does not answer: nothing was changed")
+    peers = {member.replica for member in statuses[address].members} - {which}
+    drained = {reply.replica: reply.drained for reply in statuses.values() if reply.replica in peers}
+    if drained and all(drained.values()) and not (undo or statuses[address].drained):
+        raise click.ClickException(
+            f"replica {which} is the last one in service, so clients would have none; nothing was changed: "
+            f"first run `synod drain {min(drained)} --undo`"
+        )
     # The leader may have only just been elected: wait for one that reports itself as leader.
     leads = admin.drain(address, undo=undo, access=target.credentials()) and members.leader()[0]
     click.echo(f"replica {which} {'serves again' if undo else 'is drained'}")

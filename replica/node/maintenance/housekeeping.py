@@ -55,6 +55,7 @@ class Housekeeper:
         """Completes when the replica first becomes ready."""
         self._started_at = time.monotonic()
         self._leader: ReplicaId | None = None
+        self._drained_ballot, self._drained_terms = "", 0
         self._metrics_logged_at = self._started_at
         self._persisted_at = self._progress_at = self._started_at
         self._unready_since = self._started_at
@@ -92,7 +93,7 @@ class Housekeeper:
             self._links.persist()
         status = engine.driver.status()
         if Condition.DRAINED in engine.availability and status.leader == engine.config.replica:
-            engine.loop.post(Yield())
+            engine.loop.post(Yield(self._choose_successor(status.ballot)))
         if status.leader != self._leader:
             self._leader = status.leader
             engine.leader_changes.publish(*engine.leader())
@@ -129,6 +130,17 @@ class Housekeeper:
         elif time.monotonic() - self._unready_since > ISOLATED_S:
             engine.availability.set(Condition.ISOLATED, problem)
             engine.watches.end_all(wire.Code.UNAVAILABLE, engine.availability.message(Condition.ISOLATED))
+
+    def _choose_successor(self, ballot: str) -> ReplicaId | None:
+        """Return the connected members in rotation, one for each time that this replica leads while it is drained.
+
+        The protocol's own choice is always the same, so two drained replicas would pass the leadership back and forth.
+        """
+        if ballot != self._drained_ballot:
+            self._drained_ballot, self._drained_terms = ballot, self._drained_terms + 1
+        engine, links = self._engine, self._links.transport.peers()
+        peers = [peer for peer in engine.driver.configuration.replicas if peer in links and links[peer].connected]
+        return peers[self._drained_terms % len(peers)] if peers else None
 
     def _report_progress(self) -> None:
         engine, now = self._engine, time.monotonic()
