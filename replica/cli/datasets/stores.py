@@ -12,7 +12,9 @@ from click.core import ParameterSource
 from replica.cli.connection import open_store
 from replica.cli.exit_status import exit_on_error
 from replica.cli.local_store import default_cluster_runs, with_local_default
+from replica.cli.md.common import check_team
 from replica.output import printable
+from replica.teams import environment_prefix
 
 if TYPE_CHECKING:
     from replica.datasets.content import Data
@@ -47,6 +49,7 @@ def open_metadata(connection: dict[str, Any], *, as_json: bool, create: bool = F
         if is_fresh and chosen is not connection and not as_json:
             click.echo(f"Starting the local store in {click.format_filename(local_store())}", err=True)
         with open_store(**chosen) as store:
+            check_team(store, environment_prefix())
             yield Metadata(store)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final
 
@@ -18,9 +18,10 @@ from replica.cli.exit_status import NOT_FOUND, USAGE, exit_on_error, fail
 from replica.cli.local_store import with_local_default
 from replica.cli.status import table
 from replica.output import printable
-from replica.teams import environment_prefix
+from replica.teams import ROOT_PREFIX, environment_prefix, is_team_name, team_prefix, teams_of
 
 if TYPE_CHECKING:
+    from replica.client import Store
     from replica.metadata import Metadata
 
 VALUE_CHARACTERS_MAX: Final = 40
@@ -54,23 +55,57 @@ def open_metadata(*, prefix: str, as_json: bool, strict: bool = False, **connect
     ):
         from replica.metadata import Metadata
 
+        check_team(store, prefix)
         yield Metadata(store, prefix=prefix)
 
 
-def check_default_prefix(metadata: Metadata, outcome: str) -> None:
-    """Unless a prefix is given, name the cluster's other metadata stores: in an error if the default one is empty."""
+def check_team(store: Store, prefix: str) -> None:
+    """Refuse a team's name in place of its prefix, and a misspelled team. Either would create an empty store."""
+    from replica.client import PermissionDenied, Unsupported
+
+    name = prefix.removeprefix(ROOT_PREFIX).removesuffix("/").removesuffix("/md")
+    if prefix == "md/" or not is_team_name(name) or _has_store(store, prefix):
+        return
+    with suppress(PermissionDenied, Unsupported):
+        if prefix != team_prefix(name):
+            if _has_store(store, team_prefix(name)):
+                advice = f"For the team '{name}', pass --prefix {team_prefix(name)} or set SYNOD_PREFIX={name}"
+                fail(f"there is no metadata store under {prefix!r}; nothing was changed. {advice}", USAGE)
+        elif store.auth.whoami().rights.admin and (teams := store.call(teams_of)) and name not in teams:
+            advice = f"Choose one of {', '.join(teams)}, or run `synod team add {name}`"
+            fail(f"there is no team '{name}'; nothing was changed. {advice}", USAGE)
+
+
+def _has_store(store: Store, prefix: str) -> bool:
+    """Return True if a prefix has a metadata store that the client may read. Creates none."""
+    from replica.client import PermissionDenied
+    from replica.metadata.storage.keys import Keys
+
+    try:
+        return store.get(Keys(prefix).layout) is not None
+    except PermissionDenied:
+        return False
+
+
+def check_source(metadata: Metadata, outcome: str) -> None:
+    """Name the cluster's other metadata stores before one is copied, if it may be the wrong one.
+
+    That is an error if the default store is empty, or if another one is given and does not exist.
+    """
     from replica.metadata.storage.discovery import find_prefixes
     from replica.metadata.storage.keys import Keys
 
     context = click.get_current_context()
-    if context.get_parameter_source("prefix") is not ParameterSource.DEFAULT or environment_prefix(""):
+    prefix = context.params["prefix"]
+    is_given = context.get_parameter_source("prefix") is not ParameterSource.DEFAULT or environment_prefix("")
+    if is_given and (prefix == "md/" or metadata.store.get(Keys(prefix).layout) is not None):
         return
-    default = context.params["prefix"]
-    if others := [prefix for prefix in metadata.store.call(find_prefixes) if prefix != default]:
+    if others := [other for other in metadata.store.call(find_prefixes) if other != prefix]:
         stores = f"the metadata stores under {', '.join(map(repr, others))}"
         advice = "Name one with --prefix, or back up everything with `synod backup --all`"
-        if not metadata.store.range(prefix=Keys(default).objects, limit=1, keys_only=True).page():
-            fail(f"the default prefix {default!r} is empty, beside {stores}; nothing was {outcome}. {advice}", USAGE)
+        if not metadata.store.range(prefix=Keys(prefix).objects, limit=1, keys_only=True).page():
+            which = "prefix" if is_given else "default prefix"
+            fail(f"the {which} {prefix!r} is empty, beside {stores}; nothing was {outcome}. {advice}", USAGE)
         click.echo(printable(f"Warning: {stores} are not {outcome}. {advice}"), err=True)
 
 

@@ -12,7 +12,7 @@ from click.decorators import FC
 from replica.cli.connection import open_store
 from replica.cli.exit_status import EXIT_STATUS_HELP, FAILED, exit_on_error, fail
 from replica.cli.local_store import with_local_default
-from replica.cli.md.common import at_option, check_default_prefix, extra_exit_statuses, store_options
+from replica.cli.md.common import at_option, check_source, check_team, extra_exit_statuses, store_options
 from replica.extras import MissingExtra, missing_extra, require
 from replica.output import json_text, printable
 
@@ -96,7 +96,8 @@ def export_command(
             yield record
 
     with exit_on_error(as_json=as_json), open_store(**with_local_default(connection, strict=True)) as store:
-        check_default_prefix(Metadata(store, prefix=prefix), "exported")
+        check_team(store, prefix)
+        check_source(Metadata(store, prefix=prefix), "exported")
         try:
             if file.endswith(PARQUET):
                 from replica.metadata.transfer.parquet import write_parquet
@@ -217,6 +218,7 @@ def import_command(
         exit_on_error(as_json=as_json, special=extra_exit_statuses()),
         open_store(**target_connection(connection, dry_run=dry_run)) as store,
     ):
+        check_team(store, prefix)
         try:
             report = store.call(run)
         except (ValueError, OSError, MissingExtra) as error:

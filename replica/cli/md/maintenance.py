@@ -15,7 +15,8 @@ from replica.cli.connection import open_store
 from replica.cli.exit_status import EXIT_STATUS_HELP, FAILED, exit_on_error, fail
 from replica.cli.md.common import (
     at_option,
-    check_default_prefix,
+    check_source,
+    check_team,
     extra_exit_statuses,
     open_metadata,
     store_options,
@@ -117,7 +118,7 @@ def backup(
         open_metadata(as_json=as_json, strict=True, **connection) as metadata,
         progress_bar("backing up") as progress,
     ):
-        check_default_prefix(metadata, "backed up")
+        check_source(metadata, "backed up")
         report = metadata.backup(destination, include=include, verify=verify, progress=progress)
     lines = [
         f"snapshot {report.snapshot}: {report.records} records at revision {report.revision}, {report.files} files",
@@ -168,6 +169,7 @@ def restore(
             open_store(**target_connection(connection, dry_run=dry_run, create=True)) as store,
             progress_bar("restoring") as progress,
         ):
+            check_team(store, prefix)
             report = Metadata(store, prefix=prefix).restore(
                 repository,
                 snapshot=name,

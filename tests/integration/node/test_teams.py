@@ -1,6 +1,7 @@
 """Teams, and users' own passwords and tokens, through the commands of a real replica."""
 
 import json
+import os
 import shlex
 
 import pytest
@@ -35,6 +36,11 @@ def cluster(tmp_path, monkeypatch):
 
         run("auth enable")
         yield run
+
+
+def all_keys():
+    with synod.connect(os.environ["SYNOD_ENDPOINTS"], token=os.environ["SYNOD_TOKEN"], timeout_s=60) as store:
+        return list(store.range(prefix=""))
 
 
 def test_members_work_in_their_own_team_with_credentials_of_their_own(cluster, tmp_path, monkeypatch):
@@ -112,3 +118,34 @@ async def test_a_credential_finds_the_teams_that_it_may_read(prefixes, teams, mo
         for key in ("teams/a/md/layout", "teams/a-b/md/layout", "teams/b", "teams/c/md/layout", "teams/D/md/layout"):
             await store.put(key, "")
         assert await teams_of(store) == teams
+
+
+@pytest.mark.parametrize("prefix", ["vision", "vision/", "teams/vision", "teams/vision/", "teams/vision/md"])
+def test_a_team_given_as_a_prefix_is_refused_and_creates_no_store(cluster, prefix, tmp_path):
+    cluster("team add vision")
+    (ada,) = cluster("team add-member vision ada")
+    keys = all_keys()
+    for command in (
+        f"backup {tmp_path / 'saved'}",
+        f"export {tmp_path / 'saved'}",
+        f"import {__file__}",
+        "check",
+        "root",
+    ):
+        assert "--prefix teams/vision/md/" in cluster(f"md {command} --prefix {prefix}", status=2)
+    member = {"token": "", "user": "ada", "password": ada["password"]}
+    assert "--prefix teams/vision/md/" in cluster(f"md runs --prefix {prefix}", status=2, **member)
+    assert (all_keys(), (tmp_path / "saved").exists()) == (keys, False)
+
+
+def test_a_misspelled_team_or_prefix_is_neither_created_nor_backed_up(cluster, tmp_path):
+    cluster("md usage --prefix speech/")
+    cluster("team add vision speech")
+    keys = all_keys()
+    for command in ("md usage", "data read people"):
+        assert "no team 'visoin'" in cluster(command, prefix="visoin", status=2)
+    for command in ("backup", "export"):
+        assert "'teams/vision/md/'" in cluster(f"md {command} {tmp_path / 'saved'} --prefix nlp/", status=2)
+    assert (all_keys(), (tmp_path / "saved").exists()) == (keys, False)
+    cluster("md usage --prefix speech/")
+    cluster("md usage --prefix teams/vision/scratch/")
