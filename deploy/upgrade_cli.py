@@ -45,7 +45,7 @@ def hold(target: ClusterTarget, *, data: Path | None, level: int | None) -> None
     if reply.too_late:
         raise click.ClickException(f"too late for {_name(reply.too_late)}: the previous release is locked out there")
     if level is not None and level != reply.level:
-        raise click.ClickException(f"the level cannot be held at {level}; `synod upgrade release` undoes this hold")
+        raise click.ClickException(f"the level cannot be held at {level}; the hold at {reply.level} is in force")
     if reply.level >= SUPPORTED_LEVEL:
         click.echo("earlier releases are already locked out: this hold is for the next upgrade")
     elif reply.unreachable:
@@ -60,10 +60,21 @@ def hold(target: ClusterTarget, *, data: Path | None, level: int | None) -> None
 @_data_option
 @cli_errors()
 def release(target: ClusterTarget, *, data: Path | None) -> None:
-    """Let the feature level rise once all members are upgraded and up. After that, none can be downgraded."""
+    """Let the feature level rise once all members are upgraded and up. After that, none can be downgraded.
+
+    Fails if no hold was found and a member that does not answer may have one.
+    """
+    before = [] if data is not None else target.members().statuses().values()
     reply = _change(target, data, release=True)
     if reply.level:
         raise click.ClickException(f"a new hold at level {reply.level} was placed meanwhile, and is in force")
+    if reply.unreachable and not any(
+        each.held_feature_level or each.feature_level >= SUPPORTED_LEVEL for each in before
+    ):
+        raise click.ClickException(
+            f"no hold was found, and one on {_name(reply.unreachable)} would stay in force: repeat the command when "
+            "all members answer, or replace those that are lost"
+        )
     click.echo(f"released on {_name(reply.stored)}; the feature level rises once all members are upgraded and up")
     if reply.unreachable:
         click.echo(f"no answer from {_name(reply.unreachable)}: a hold that is stored only there stays in force")
