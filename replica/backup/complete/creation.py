@@ -177,9 +177,16 @@ class CompleteBackup:
         self, file: Path, header: BackupHeader, prefixes: Sequence[str], digests: dict[str, str], live: Store | None
     ) -> list[StoreFiles]:
         stores, saved = [], set[str]()
+        roots = {prefix: self._locate(prefix, header, live) for prefix in prefixes}
+        for root, _ in roots.values():
+            if self._backups.location.startswith(root):
+                raise BackupError(
+                    f"no backup was made: {self._backups.location} is inside the artifact root {root}, where consoles "
+                    "would serve it with its password hashes. Choose another location"
+                )
         with file_index(file, prefixes) as (index, revision):
             for prefix in prefixes:
-                root, _ = access = self._locate(prefix, header, live)
+                root, _ = access = roots[prefix]
                 result = index.call(partial(self._save_files, prefix, access, revision, digests))
                 rewritten = live.call(partial(_find_rewritten, prefix, result.mismatched)) if live else []
                 problems = [problem for problem in result.problems if problem not in rewritten]

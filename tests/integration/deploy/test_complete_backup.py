@@ -412,3 +412,10 @@ def test_a_backup_waits_for_pruning_and_adds_no_snapshot_if_its_lock_has_lapsed(
     after_the_keys(monkeypatch, lambda: monkeypatch.setattr(locks, "STALE_S", 0))
     assert "could not be renewed" in synod("backup backup --all", 1).stderr
     assert (len(waits), backups.names()) == (1, [])
+
+
+def test_no_backup_is_written_where_a_console_would_serve_it(vision, root):
+    before = files_in(root)
+    assert "inside the artifact root" in synod(f"backup {root / 'saved'} --all", 1).stderr
+    assert files_in(root) == before
+    synod(f"backup {root}-saved --all")
