@@ -41,10 +41,14 @@ from replica.metadata.space.planner import Scope
 from replica.metadata.space.reports import Deletion, Progress, ignore_progress
 from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.database import reclaiming
-from replica.metadata.storage.file_paths import STORE_ID, STORES, parse_path
+from replica.metadata.storage.file_paths import STORE_ID, STORES, confined_directory, parse_path, prefix_tag
 from replica.metadata.storage.keys import EdgeCode
+from replica.teams import ROOT_PREFIX
 
 GRACE_S: Final = 7 * 86_400.0
+
+ABANDONED_MS: Final = 86_400_000
+"""A temporary file that was not written for this long belongs to no upload, whatever the grace period."""
 
 _SWEEP: Final = Scope(cascade=True, keep="models", sweep=True)
 
@@ -104,6 +108,8 @@ class GarbageCollector:
         with reclaiming():
             await self._collect(policy, partial(self._superseded, keep, pattern) if keep else None, report, progress)
         await self._collect_traces(policy, expired_ms, report, progress)
+        store = await self._backend.files.identity.read()
+        await asyncio.to_thread(self._remove_abandoned, store, policy, report)
         if not dry_run:
             progress("merging points", 0, 1)
             with suppress(StorageFull):  # merging writes, and can wait for the compaction that frees the space
@@ -146,6 +152,34 @@ class GarbageCollector:
                 await deleter.delete_until(identity)
             elif expired_ms is not None:
                 await deleter.delete_until(identity, expired_ms)
+
+    def _remove_abandoned(self, store: str, policy: Policy, report: Deletion) -> None:
+        """Remove the temporary files that killed processes have left where this store's files go. Blocks."""
+        from replica.datasets.content.errors import ContentError
+        from replica.metadata.storage.file_storage import StoredDirectory
+
+        prefix, before_ms = self._keys.prefix.decode(), now_ms() - ABANDONED_MS
+        own = [confined_directory(prefix).removesuffix("/")]
+        if store.startswith(prefix_tag(prefix)) and STORE_ID.fullmatch(store):
+            own.append(f"{STORES}/{store}")
+        for root in policy.roots:
+            # Unless a store is confined, MLflow's clients upload to a directory named after the experiment's id.
+            top = (
+                []
+                if prefix.startswith(ROOT_PREFIX)
+                else StoredDirectory(root, "", policy.storage_options).subdirectories()
+            )
+            for name in (*own, *filter(str.isdigit, top)):
+                directory = StoredDirectory(root, name, policy.storage_options)
+                try:
+                    files = directory.temporary_files()
+                    sizes = {path: file.size for path, file in files.items() if file.time_ms < before_ms}
+                    if not report.dry_run:
+                        directory.remove(sizes, lambda: None)
+                except (ContentError, OSError) as error:
+                    report.errors.append(f"{directory.location}: {error}")
+                else:
+                    report.files.add(sizes.values())
 
     async def _objects(self, wanted: Callable[[TypeDef], bool], revision: int) -> AsyncIterator[AnyObject]:
         for typedef in filter(wanted, await self._backend.types.types(at=revision)):

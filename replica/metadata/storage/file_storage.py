@@ -9,6 +9,7 @@ from contextlib import suppress
 from datetime import datetime
 from typing import Any, NamedTuple
 
+from replica.atomic_files import TEMPORARY_PREFIX, TEMPORARY_SUFFIX
 from replica.datasets.content import remote
 from replica.datasets.content.digests import for_each
 from replica.datasets.content.errors import ContentError, Unavailable
@@ -51,6 +52,22 @@ class StoredDirectory:
             for name, info in listing.items()
             if info["type"] == "file"
         }
+
+    def temporary_files(self) -> dict[str, StoredFile]:
+        """Like `files`, for the unfinished writes in a local directory. It reads the status of no other file."""
+        if self._root.path is None:
+            return {}
+        paths = (
+            os.path.join(parent, name)
+            for parent, _, names in os.walk(self._path)
+            for name in names
+            if name.startswith(TEMPORARY_PREFIX) and name.endswith(TEMPORARY_SUFFIX)
+        )
+        return {os.path.relpath(path, self._path): file for path in paths for _, file in _walk(path)}
+
+    def subdirectories(self) -> list[str]:
+        """Return the names of the directories in a local directory."""
+        return [] if self._root.path is None else next(os.walk(self._path), ("", [], []))[1]
 
     def manifest_names(self, manifest: str) -> list[str]:
         """Return the names of the files in an external manifest."""

@@ -5,6 +5,7 @@ import shutil
 
 import pytest
 
+from replica.atomic_files import AtomicFile
 from replica.client import connect_async
 from replica.datasets.content import upload
 from replica.datasets.content.sources import local_path
@@ -12,7 +13,7 @@ from replica.metadata import AsyncMetadata, InvalidValue, WrongState
 from replica.metadata.check import check
 from replica.metadata.model import now_ms
 from replica.metadata.space import gc
-from replica.metadata.storage.file_paths import parse_path, upload_directory
+from replica.metadata.storage.file_paths import confined_directory, parse_path, upload_directory
 from replica.metadata.storage.file_storage import StoredDirectory
 from tests.support.space import contents, create_delete_and_collect, fetch, share, train
 
@@ -232,3 +233,22 @@ async def test_legacy_files_are_not_followed_out_of_the_root(md, root, tmp_path,
     await md.delete(run.id)
     await md.gc(**EVERYTHING)
     assert notes.exists()
+
+
+@pytest.mark.parametrize("prefix", ["md/", "teams/vision/md/"])
+async def test_the_temporary_files_of_killed_uploads_are_removed_after_a_day(md, root, monkeypatch, prefix):
+    md = AsyncMetadata(md.store, prefix=prefix)
+    await train(md)
+    needed, mlflow = contents(root), f"0/{'a' * 32}/artifacts"
+    own = [next(root.glob("stores/*/*/*")), root / confined_directory(prefix) / mlflow]
+    others = [root / confined_directory("teams/speech/md/") / mlflow, root / "notes"]
+    (own if prefix == "md/" else others).append(root / mlflow)
+    for directory in own + others:
+        directory.mkdir(parents=True, exist_ok=True)
+        with AtomicFile(directory / "file").file as file:
+            file.write(b"half")
+    assert (await md.gc(**EVERYTHING)).files.count == 0
+    monkeypatch.setattr(gc, "now_ms", lambda: now_ms() + 2 * 86_400_000)
+    assert (await md.gc(dry_run=True)).files.count == (await md.gc()).files.count == len(own)
+    assert {path.parent for path in root.rglob("*.part")} == set(others)
+    assert len(contents(root)) == len(needed) + len(others)
