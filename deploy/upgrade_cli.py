@@ -60,21 +60,10 @@ def hold(target: ClusterTarget, *, data: Path | None, level: int | None) -> None
 @_data_option
 @cli_errors()
 def release(target: ClusterTarget, *, data: Path | None) -> None:
-    """Let the feature level rise once all members are upgraded and up. After that, none can be downgraded.
-
-    Fails if no hold was found and a member that does not answer may have one.
-    """
-    before = [] if data is not None else target.members().statuses().values()
+    """Let the feature level rise once all members are upgraded and up. After that, none can be downgraded."""
     reply = _change(target, data, release=True)
     if reply.level:
         raise click.ClickException(f"a new hold at level {reply.level} was placed meanwhile, and is in force")
-    if reply.unreachable and not any(
-        each.held_feature_level or each.feature_level >= SUPPORTED_LEVEL for each in before
-    ):
-        raise click.ClickException(
-            f"no hold was found, and one on {_name(reply.unreachable)} would stay in force: repeat the command when "
-            "all members answer, or replace those that are lost"
-        )
     click.echo(f"released on {_name(reply.stored)}; the feature level rises once all members are upgraded and up")
     if reply.unreachable:
         click.echo(f"no answer from {_name(reply.unreachable)}: a hold that is stored only there stays in force")

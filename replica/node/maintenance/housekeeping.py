@@ -92,7 +92,9 @@ class Housekeeper:
             self._persisted_at = time.monotonic()
             self._links.persist()
         status = engine.driver.status()
-        if Condition.DRAINED in engine.availability and status.leader == engine.config.replica:
+        if Condition.DRAINED not in engine.availability:
+            self._drained_terms = 0
+        elif status.leader == engine.config.replica:
             engine.loop.post(Yield(self._choose_successor(status.ballot)))
         if status.leader != self._leader:
             self._leader = status.leader
@@ -132,7 +134,7 @@ class Housekeeper:
             engine.watches.end_all(wire.Code.UNAVAILABLE, engine.availability.message(Condition.ISOLATED))
 
     def _choose_successor(self, ballot: str) -> ReplicaId | None:
-        """Return the connected members in rotation, one for each time that this replica leads while it is drained.
+        """Leave the first choice to the protocol, and rotate among the connected members if the leadership returns.
 
         The protocol's own choice is always the same, so two drained replicas would pass the leadership back and forth.
         """
@@ -140,7 +142,7 @@ class Housekeeper:
             self._drained_ballot, self._drained_terms = ballot, self._drained_terms + 1
         engine, links = self._engine, self._links.transport.peers()
         peers = [peer for peer in engine.driver.configuration.replicas if peer in links and links[peer].connected]
-        return peers[self._drained_terms % len(peers)] if peers else None
+        return peers[self._drained_terms % len(peers)] if peers and self._drained_terms > 1 else None
 
     def _report_progress(self) -> None:
         engine, now = self._engine, time.monotonic()

@@ -175,21 +175,6 @@ async def test_the_status_names_the_replicas_of_each_heading_only_if_they_differ
     assert await subjects() == ["replicas 1, 3: ", "replica 2: "]
 
 
-async def test_a_release_that_finds_no_hold_fails_if_a_member_is_down(stepped):
-    await stepped.stop(3)
-    assert CliRunner().invoke(upgrade, ["hold", "--data", stepped.config(3).data]).exit_code == 0
-    status, output = await command(stepped, "release")
-    assert (status, "replica 3" in output, "repeat" in output) == (1, True, True)
-    await stepped.start(3)
-    await rounds(stepped, 3)
-    await stepped.stop(3)
-    assert (await command(stepped, "release"))[0] == 0
-    await stepped.start(3)
-    await rounds(stepped)
-    await rounds(stepped)
-    assert levels(stepped) == {SUPPORTED_LEVEL}
-
-
 async def test_a_hold_at_the_wrong_level_does_not_advise_to_end_an_earlier_hold(stepped):
     assert (await command(stepped, "hold"))[0] == 0
     status, output = await command(stepped, "hold", "--level", "9")
