@@ -45,7 +45,7 @@ def hold(target: ClusterTarget, *, data: Path | None, level: int | None) -> None
     if reply.too_late:
         raise click.ClickException(f"too late for {_name(reply.too_late)}: the previous release is locked out there")
     if level is not None and level != reply.level:
-        raise click.ClickException(f"the level cannot be held at {level}; `synod upgrade release` undoes this hold")
+        raise click.ClickException(f"the level cannot be held at {level}; the hold at {reply.level} is in force")
     if reply.level >= SUPPORTED_LEVEL:
         click.echo("earlier releases are already locked out: this hold is for the next upgrade")
     elif reply.unreachable:

@@ -55,6 +55,7 @@ class Housekeeper:
         """Completes when the replica first becomes ready."""
         self._started_at = time.monotonic()
         self._leader: ReplicaId | None = None
+        self._drained_ballot, self._drained_terms = "", 0
         self._metrics_logged_at = self._started_at
         self._persisted_at = self._progress_at = self._started_at
         self._unready_since = self._started_at
@@ -91,8 +92,10 @@ class Housekeeper:
             self._persisted_at = time.monotonic()
             self._links.persist()
         status = engine.driver.status()
-        if Condition.DRAINED in engine.availability and status.leader == engine.config.replica:
-            engine.loop.post(Yield())
+        if Condition.DRAINED not in engine.availability:
+            self._drained_terms = 0
+        elif status.leader == engine.config.replica:
+            engine.loop.post(Yield(self._choose_successor(status.ballot)))
         if status.leader != self._leader:
             self._leader = status.leader
             engine.leader_changes.publish(*engine.leader())
@@ -129,6 +132,17 @@ class Housekeeper:
         elif time.monotonic() - self._unready_since > ISOLATED_S:
             engine.availability.set(Condition.ISOLATED, problem)
             engine.watches.end_all(wire.Code.UNAVAILABLE, engine.availability.message(Condition.ISOLATED))
+
+    def _choose_successor(self, ballot: str) -> ReplicaId | None:
+        """Leave the first choice to the protocol, and rotate among the connected members if the leadership returns.
+
+        The protocol's own choice is always the same, so two drained replicas would pass the leadership back and forth.
+        """
+        if ballot != self._drained_ballot:
+            self._drained_ballot, self._drained_terms = ballot, self._drained_terms + 1
+        engine, links = self._engine, self._links.transport.peers()
+        peers = [peer for peer in engine.driver.configuration.replicas if peer in links and links[peer].connected]
+        return peers[self._drained_terms % len(peers)] if peers and self._drained_terms > 1 else None
 
     def _report_progress(self) -> None:
         engine, now = self._engine, time.monotonic()

@@ -173,3 +173,9 @@ async def test_the_status_names_the_replicas_of_each_heading_only_if_they_differ
     assert await subjects() == [""]
     await rounds(stepped, 2)
     assert await subjects() == ["replicas 1, 3: ", "replica 2: "]
+
+
+async def test_a_hold_at_the_wrong_level_does_not_advise_to_end_an_earlier_hold(stepped):
+    assert (await command(stepped, "hold"))[0] == 0
+    status, output = await command(stepped, "hold", "--level", "9")
+    assert (status, "release" in output, "in force" in output) == (1, False, True)
