@@ -16,7 +16,7 @@ from replica.cli.connection import connection_options
 from replica.cli.datasets.exploration import diff, profile
 from replica.cli.datasets.progress import progress_reporter
 from replica.cli.datasets.read_options import read_flags
-from replica.cli.datasets.stores import open_metadata, open_version, record_option, recording
+from replica.cli.datasets.stores import open_metadata, open_version, protect_inputs, record_option, recording
 from replica.cli.datasets.versions import publish, read
 from replica.cli.exit_status import FAILED, USAGE
 from replica.cli.summaries import SummaryGroup
@@ -111,10 +111,6 @@ def check(
 
     A constraint is a line such as "ZipCode -> City": rows with the same zip code have the same city.
     """
-    inputs = {path.resolve() for path in (Path(table), *labels, *constraints)}
-    for path in (html, findings_path, questions_path, rows_path):
-        if path and path.resolve() in inputs:
-            raise click.UsageError(f"{path} is read, and would be overwritten: write to another file")
     with _errors(as_json=as_json), progress_reporter(progress, quiet=as_json) as report:
         from replica.cli.datasets import label_files
         from replica.datasets.content.sources import file_name
@@ -125,6 +121,7 @@ def check(
 
         report("reading the table", 0, 1)
         (source,) = _open_sources([table], split, options, connection, as_json=as_json, also=bool(dataset))
+        protect_inputs((html, findings_path, questions_path, rows_path), (source, *labels, *constraints))
         read = read_table(source, options)
         known = label_files.read_rounds(labels, read)
         if len(known) and options.empty_rows is None and isinstance(source, str):

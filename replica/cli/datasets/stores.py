@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -54,6 +55,28 @@ def open_version(metadata: Metadata, name: str, split: str | None) -> Data:
     """Open a version, or one of its splits."""
     data = metadata.open(name)
     return data if split is None else data.split(split)
+
+
+def protect_inputs(outputs: Iterable[Path | None], inputs: Iterable[str | Path | Data]) -> None:
+    """Raise a usage error if an output is one of the files, or a local file of one of the versions."""
+    existing = [path for path in outputs if path is not None and path.exists()]
+    for file in (file for each in inputs for file in _local_files(each)) if existing else ():
+        for path in existing:
+            with suppress(OSError):
+                if path.samefile(file):
+                    raise click.UsageError(f"{path} is read, and would be overwritten: write to another file")
+
+
+def _local_files(source: str | Path | Data) -> Iterator[str | Path]:
+    from replica.datasets.content.sources import local_path
+
+    if isinstance(source, str | Path):
+        yield source
+        return
+    for part in source.parts.values():
+        yield from _local_files(part)
+    if source.artifact.uri and (root := local_path(source.artifact.uri)) is not None:
+        yield from (root / file.name for file in source.manifest.files) if root.is_dir() else (root,)
 
 
 def recording(publish: Callable[[], Artifact], *, as_json: bool) -> None:

@@ -13,7 +13,7 @@ import click
 from replica.cli.arguments import OutputPath
 from replica.cli.connection import connection_options
 from replica.cli.datasets.read_options import printing_warnings, read_flags
-from replica.cli.datasets.stores import open_metadata, open_version
+from replica.cli.datasets.stores import open_metadata, open_version, protect_inputs
 from replica.cli.exit_status import FAILED
 from replica.extras import extra
 from replica.output import json_text, printable
@@ -120,6 +120,7 @@ def read(
     with content_errors(as_json=as_json):
         with open_metadata(connection, as_json=as_json) as metadata:
             data = open_version(metadata, version, split)
+        protect_inputs([output], [data])
         names = [each.strip() for each in columns.split(",")] if columns else None
         if limit is None and output is None:
             limit = ROWS_SHOWN

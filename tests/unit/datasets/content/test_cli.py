@@ -154,3 +154,18 @@ def test_without_any_store_publishing_starts_the_local_one_and_reading_fails_at_
     assert "there is no local store" in refused.stderr
     assert CliRunner().invoke(main, ["data", "publish", "t", str(tmp_path / "t.csv")]).stdout == "published t@1.0.0\n"
     assert opened == ["local:"]
+
+
+def test_no_output_replaces_a_file_of_the_version(run, published, tmp_path):
+    content = published.read_bytes()
+    (link := tmp_path / "link.csv").hardlink_to(published)
+    with connect(f"file:{tmp_path / 'store'}") as store:
+        Metadata(store).package("all", [Metadata(store).resolve("people")])
+    for command in (
+        ("read", "people", "--limit", 1, "--output", published),
+        ("read", "all", "--limit", 1, "--output", link),
+        ("check", "people@1.0.0", "--findings", published),
+        ("check", published, "--html", link),
+    ):
+        assert "would be overwritten" in run(*command, status=2)
+    assert published.read_bytes() == content
