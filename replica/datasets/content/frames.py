@@ -30,6 +30,17 @@ def to_arrow_table(data: Any) -> Any:
     return table
 
 
+def for_parquet(table: Any) -> Any:
+    """Convert categories of extension types, such as ``pandas.cut`` makes, to text: Arrow's writer aborts on them."""
+    for index, column in enumerate(table.columns):
+        if pa.types.is_dictionary(column.type) and isinstance(column.type.value_type, pa.BaseExtensionType):
+            array = column.combine_chunks()
+            names = pa.array([str(each) for each in array.dictionary.to_pandas()], pa.string())
+            array = pa.DictionaryArray.from_arrays(array.indices, names, ordered=column.type.ordered)
+            table = table.set_column(index, table.field(index).with_type(array.type), [array])
+    return table
+
+
 def _check_times(name: Any, values: Any) -> None:
     """Raise `ContentError` for a mixture: Arrow takes the first value's type, and drops hours or assumes a zone."""
     present = (each for each in values if isinstance(each, dt.date) and each == each)  # noqa: PLR0124 - NaT

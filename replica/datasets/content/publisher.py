@@ -114,9 +114,9 @@ class Publisher:
         import pyarrow as pa
         import pyarrow.parquet as pq
 
-        from replica.datasets.content.frames import to_arrow_table
+        from replica.datasets.content.frames import for_parquet, to_arrow_table
 
-        table = to_arrow_table(data)
+        table = for_parquet(to_arrow_table(data))
         directory = local_path(uri) if _is_directory(uri) and Source(uri, self._storage).path else None
         with write_errors(uri):
             if directory is not None:

@@ -120,3 +120,12 @@ async def test_data_are_written_and_read_within_asyncio():
         data = await md.open("d@1.0.0")
         assert data.artifact == version
         assert len(await asyncio.to_thread(data.to_pandas)) == 2
+
+
+def test_categories_of_intervals_and_periods_are_stored_as_text(md):
+    months = pd.Categorical(pd.PeriodIndex(["2020-01", None, "2020-02"], freq="M"))
+    frame = pd.DataFrame({"bin": pd.cut([1, 99, 9], [0, 5, 10]), "month": months})
+    for data in (frame, frame.set_index("bin")):
+        read = md.open(md.draft("dataset", "d", data=data)).to_pandas()
+        assert read.dropna().to_dict() == {"bin": {0: "(0, 5]", 2: "(5, 10]"}, "month": {0: "2020-01", 2: "2020-02"}}
+        assert (len(read), read["bin"].cat.ordered) == (3, True)
