@@ -15,7 +15,7 @@ from replica.datasets.inspection.errors import InspectionError, UnknownLayer
 from replica.datasets.inspection.hooks import Behaviour, Target
 from replica.datasets.inspection.layers import import_library
 from replica.datasets.inspection.models import Model, onnx_model, torch_model
-from replica.datasets.inspection.tokens import Overlap, Pool, Tokenizer
+from replica.datasets.inspection.tokens import Overlap, Pool, Tokenizer, require_offsets
 from replica.extras import install_packages_command
 
 TORCH_FILES: Final = ("model.safetensors", "model.safetensors.index.json", "pytorch_model.bin")
@@ -90,6 +90,7 @@ def huggingface_model(
             f"for a PyTorch model: {install_packages_command(['torch', 'transformers'])}"
         )
     source = import_library("tokenizers").Tokenizer.from_file(str(vocabulary))
+    require_offsets(source)
     # The file may carry a truncation from training, which would drop the ends of texts silently.
     source.no_truncation()
     named = _resolve_blocks(wanted, _onnx_blocks(path), repository.name)

@@ -14,8 +14,9 @@ from typing import Any, Final, Literal, TypeAlias, get_args
 
 import numpy as np
 
-from replica.datasets.inspection.errors import InspectionError, WrongShape
+from replica.datasets.inspection.errors import InspectionError, MissingLibrary, WrongShape
 from replica.datasets.inspection.records import Array
+from replica.extras import install_packages_command
 
 Pool: TypeAlias = Literal["mean", "max", "first", "last"]
 Overlap: TypeAlias = Literal["any", "all", "first", "exact"]
@@ -73,6 +74,7 @@ class Tokenizer:
         if max_tokens is not None and max_tokens < 1:
             raise InspectionError(f"max_tokens must be at least 1, not {max_tokens}")
         self.pool, self.overlap, self._max_tokens, self._limit = pool, overlap, max_tokens, limit
+        require_offsets(getattr(source, "backend_tokenizer", source))
         self._source = source
         self._backend: Any = None
         self._pad_id = 0
@@ -203,6 +205,14 @@ class Tokenizer:
                 if text.strip():
                     row[:] = row[1] - len(text.lstrip()), row[0] + len(text.rstrip())
         return Tokens(len(spans), np.array(positions, np.intp), np.array(starts, np.intp), np.array(rows, np.intp), ids)
+
+
+def require_offsets(source: Any) -> None:
+    """Reject a tokenizer of the releases of ``tokenizers`` that do not report offsets."""
+    if type(source).__module__.partition(".")[0] == "tokenizers" and not hasattr(source, "no_truncation"):
+        raise MissingLibrary(
+            f"this release of tokenizers reports no offsets of tokens: {install_packages_command(['tokenizers<1'])}"
+        )
 
 
 def encode_checked(encode: Callable[[Any], Any], tokenizer: Tokenizer | None, records: Any) -> Any:

@@ -163,3 +163,9 @@ def test_padded_labels_that_may_be_per_token_are_refused():
             TEXTS,
             annotated({"digit": per_word(40)(TEXTS)[..., 0] == 1}),
         )
+
+
+def test_a_release_of_tokenizers_without_offsets_is_rejected_with_the_remedy():
+    source = type("Tokenizer", (), {"__module__": "tokenizers", "to_str": lambda _: "{}"})()
+    with pytest.raises(InspectionError, match="tokenizers<1"):
+        Tokenizer(source)
