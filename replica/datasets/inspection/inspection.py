@@ -31,8 +31,8 @@ from replica.datasets.inspection.images import spatial_grid
 from replica.datasets.inspection.linear_probes import LinearProbe
 from replica.datasets.inspection.measures import MEASURES
 from replica.datasets.inspection.models import Model, as_models
-from replica.datasets.inspection.probes import LogisticProbe
-from replica.datasets.inspection.records import TOKENS, Array, Block, Grid, Records
+from replica.datasets.inspection.probes import BlockData, LogisticProbe
+from replica.datasets.inspection.records import TOKENS, Array, Block, Grid, Records, digest
 from replica.datasets.inspection.resampling import AnalysisSchedule, discoveries
 from replica.datasets.inspection.score_matrix import Sheet
 from replica.datasets.inspection.scoring import AnyMeasure, LayerScores, applies
@@ -206,6 +206,14 @@ class _BlockSource:
         """Spool the array if a measure will read it again."""
         return self._spool.put(name, array) if self._inspection.multi_pass else array
 
+    def select(self, name: str, data: BlockData, records: Array) -> BlockData:
+        """Return the part of a block's data that belongs to the records of a mask."""
+        if records.all():
+            return data
+        activations, labels, lengths = data
+        rows = np.repeat(records, lengths)
+        return self.spool(name, activations[rows]), self.spool(f"{name} labels", labels[rows]), lengths[records]
+
     def _activations(self, number: int, model: Model, block: Block) -> Layers:
         if self._cache is not None and model.version is not None:
             how = f"{model.behaviour} {model.tokenizer and model.tokenizer.key} {self._weights[number]}"
@@ -250,6 +258,8 @@ class _Inspection:
     top: dict[tuple[str, str], TopRecords] = field(default_factory=dict)
     scales: dict[str, tuple[Array, Array]] = field(default_factory=dict)
     """Centre and scale of each numeric hypothesis, from the first block."""
+    seen: set[str] = field(default_factory=set)
+    """The digests of the records that probes have received."""
 
     @property
     def multi_pass(self) -> bool:
@@ -277,6 +287,7 @@ class _Inspection:
         if block.lengths is not None and not block.lengths.all():
             raise InspectionError("a record is empty: remove empty records from the data")
         labels = [self._standardised(each, *source.labels(each, block)) for each in self.hypotheses]
+        first = self._first_copies(block) if self.multi_pass else np.zeros(len(block), np.bool_)
         has_masks = any(len(grid) == 2 for _, grid in labels)
         by_grid: dict[tuple[str, Grid], tuple[Array, Array]] = {}
         for model, layers in zip(self.models, activations, strict=True):
@@ -299,7 +310,19 @@ class _Inspection:
                         f"layer {name!r} of {model.name!r} returned {layer.units} units, then {rows.shape[1]}"
                     )
                 layer.add(rows, *by_grid[key])
+                if layer.probing and first.any():
+                    part = f"distinct {(model.name, name)} {block.number}"
+                    layer.parts.append(source.select(part, (rows, *by_grid[key]), first))
                 self.top[model.name, name].add(rows, by_grid[key][1], block.places)
+
+    def _first_copies(self, block: Block) -> Array:
+        """Return which records equal no earlier one. A probe would otherwise be tested on what it was trained on."""
+        first = np.zeros(len(block), np.bool_)
+        for index in range(len(block)):
+            key = digest(block.records[index : index + 1])
+            first[index] = key not in self.seen
+            self.seen.add(key)
+        return first
 
     def _standardised(self, hypotheses: Hypotheses, labels: Array, grid: Grid) -> tuple[Array, Grid]:
         """Rescale numeric labels so that single precision holds them. No score depends on their centre or scale."""

@@ -86,7 +86,7 @@ class LayerScores:
                 self.measures.append(MeasureScores(measure, "", applies(measure, columns), view=measure.view))
 
     def add(self, activations: Array, labels: Array, lengths: Array) -> None:
-        """Add the rows of another block."""
+        """Add the rows of another block to the sums of single units."""
         begins = np.cumsum(lengths) - lengths
         self.positive_records += np.logical_or.reduceat(labels, begins).sum(axis=0)
         self.negative_records += np.logical_or.reduceat(labels == 0, begins).sum(axis=0)
@@ -100,8 +100,11 @@ class LayerScores:
                 sums.add(
                     activations, labels if len(pending) == labels.shape[1] else labels[:, pending], lengths, pending
                 )
-        if any(each.trainer is not None and each.pending.any() for each in self.measures):
-            self.parts.append((activations, labels, lengths))
+
+    @property
+    def probing(self) -> bool:
+        """True if a probe needs more `parts`."""
+        return any(each.trainer is not None and each.pending.any() for each in self.measures)
 
     def update_scores(self, schedule: AnalysisSchedule, read: int, total: int) -> None:
         """Score the pending hypotheses after ``read`` of ``total`` records."""

@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from replica.datasets.inspection import InspectionError, LogisticProbe, annotated, inspect, ngrams
+from replica.datasets.inspection import InspectionError, LogisticProbe, annotated, inspect, ngrams, numeric
 
 from .conftest import texts
 
@@ -80,3 +80,19 @@ def test_invalid_probe_options_are_rejected(letters):
         LogisticProbe(C=0)
     with pytest.raises(InspectionError, match="'far' must list units from 0 to 5"):
         inspect(letters, texts(10), ngrams("a"), LogisticProbe(groups={"far": [6]}))
+
+
+@pytest.mark.parametrize("as_text", [False, True])
+def test_copies_of_training_records_are_not_in_the_test_set(as_text):
+    chance = np.random.default_rng(0)
+    units, noise, places = chance.normal(size=(100, 200)), chance.normal(size=100), np.arange(1000) % 100
+    findings = inspect(
+        lambda block: units[np.array(block, int).ravel()],
+        list(map(str, places)) if as_text else places[:, None],
+        [annotated({"sign": noise[places] > 0}), numeric("size", noise[places])],
+        ["logistic l2", "linear"],
+        block_records=128,
+    )
+    assert findings.sheet("logistic l2").score[0, 0] < 0.8
+    assert findings.sheet("linear").score[0, 1] < 0.5
+    assert not any(each.believed for each in findings)
