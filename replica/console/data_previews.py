@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import base64
 import re
-from collections.abc import Iterator
+from collections import deque
+from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Any, Final
 
@@ -21,6 +22,8 @@ SAMPLES: Final = 24
 COLUMNS_MAX: Final = 60
 TABLE_BYTES_MAX: Final = 64 << 20
 """How much of a table's files is read. The first rows may be in a large row group, or a split's far into the table."""
+EXPANSION_MAX: Final = 4
+"""Decoded data may be this many times a limit on stored bytes."""
 IMAGE_BYTES_MAX: Final = 4 << 20
 PAGE_IMAGE_BYTES_MAX: Final = 16 << 20
 """Images are part of the page, so that the manifest is read once and they are verified like any read."""
@@ -70,8 +73,30 @@ class _Images:
         return kind and f"data:image/{kind};base64,{base64.b64encode(content).decode()}"
 
 
-class _LimitReached(ContentError):
-    """A read would exceed `TABLE_BYTES_MAX`."""
+class LimitReached(ContentError):
+    """A read would exceed a limit on stored or decoded bytes."""
+
+
+class _DecodedLimit:
+    """A meter that stops reads at `EXPANSION_MAX` times a limit on stored bytes."""
+
+    def __init__(self, name: str, stored_max: int) -> None:
+        self._name, self._limit, self._used = name, EXPANSION_MAX * stored_max, 0
+
+    def __call__(self, size: int) -> None:
+        self._used += size
+        if self._used > self._limit:
+            raise LimitReached(
+                f"the rows of {self._name} take more than {self._limit >> 20} MiB when decoded: "
+                "use synod data, or open it in Python"
+            )
+
+
+def check_decoded_size(tables: Iterable[Data], stored_max: int) -> None:
+    """Decode tables piece by piece, and raise `LimitReached` before one expands too far beyond ``stored_max``."""
+    for data in tables:
+        table = Table(data._table_manifest, data._fileset.open, meter=_DecodedLimit(data.name, stored_max))
+        deque(table.batches(table.schema.names), maxlen=0)
 
 
 class _LimitedFiles:
@@ -86,7 +111,7 @@ class _LimitedFiles:
     def spend(self, size: int) -> None:
         self._free -= size
         if self._free < 0:
-            raise _LimitReached(
+            raise LimitReached(
                 f"the first rows of {self._data.name} take more than {TABLE_BYTES_MAX >> 20} MiB to read: "
                 "open it in Python"
             )
@@ -119,7 +144,7 @@ def preview(data: Data) -> Preview:
     try:
         for row in islice(_rows(data, shown), SAMPLES):
             rows.append([_cell(column, images) for column in row.columns])  # noqa: PERF401 - kept at the limit
-    except _LimitReached:
+    except LimitReached:
         if not rows:
             raise
     return Preview(shown, len(names), rows, is_gallery=False)
@@ -127,7 +152,7 @@ def preview(data: Data) -> Preview:
 
 def _rows(data: Data, columns: list[str]) -> Iterator[Any]:
     """Yield the rows of all splits as batches of one."""
-    table = Table(data._base._table_manifest, _LimitedFiles(data).open)
+    table = Table(data._base._table_manifest, _LimitedFiles(data).open, meter=_DecodedLimit(data.name, TABLE_BYTES_MAX))
     for section in data._sections():
         yield from section._scan(table, columns, None, 1)
 

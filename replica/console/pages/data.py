@@ -54,13 +54,14 @@ class Analyst:
     def __init__(self) -> None:
         self._lock = asyncio.Lock()
 
-    async def compute(self, kind: type[Result], function: Callable[..., Result], *versions: Data) -> Result:
-        """Return the result of `profile` or `diff`. Raises `ContentError`."""
+    async def compute(self, kind: type[Result], function: Callable[..., Result], *versions: Data, limit: int) -> Result:
+        """Return the result of `profile` or `diff`, for tables of up to ``limit`` bytes. Raises `ContentError`."""
         identity = repr([(each.name, each._identity, each.split_name) for each in versions])
         key, cache = f"{kind.__name__} 1 of {hashlib.sha256(identity.encode()).hexdigest()}", versions[0].cache
         if (note := cache.note(key)) is None:
             async with self._lock:
                 if (note := cache.note(key)) is None:
+                    await asyncio.to_thread(_check_decoded_size, versions, limit)
                     note = msgspec.json.encode(await asyncio.to_thread(function, *versions))
                     cache.keep_note(key, note)
         return msgspec.json.decode(note, type=kind)
@@ -112,7 +113,7 @@ async def show(request: Request) -> Response:
 async def _read_data(request: Request, version: Artifact, revision: int, values: dict[str, Any]) -> None:
     """Add to the page's values what needs the data themselves."""
     with extra("data"):
-        from replica.console.data_previews import preview
+        from replica.console.data_previews import LimitReached, preview
 
     analyst: Analyst = request.app.state.analyst
     split, other = (request.query_params.get(name, "") for name in ("split", "with"))
@@ -123,14 +124,17 @@ async def _read_data(request: Request, version: Artifact, revision: int, values:
     values["preview"] = await asyncio.to_thread(preview, data)
     if values["profile"] is None and size <= COMPUTED_BYTES_MAX:
         values["may_profile"] = True
-        if size <= AUTOMATIC_BYTES_MAX or "profile" in request.query_params:
-            values["profile"] = await analyst.compute(Profile, profile, data)
+        if "profile" in request.query_params:
+            values["profile"] = await analyst.compute(Profile, profile, data, limit=COMPUTED_BYTES_MAX)
+        elif size <= AUTOMATIC_BYTES_MAX:
+            with suppress(LimitReached):
+                values["profile"] = await analyst.compute(Profile, profile, data, limit=AUTOMATIC_BYTES_MAX)
     if other and values["diff"] is None:
         before = await _open(request, other, revision)
         before = await asyncio.to_thread(before.split, split) if split else before
         if max(size, await asyncio.to_thread(_bytes_to_read, before)) > COMPUTED_BYTES_MAX:
             raise ContentError(f"these versions are too large to compare here: run synod data diff {other} {data.name}")
-        values["diff"] = await analyst.compute(Diff, diff, before, data)
+        values["diff"] = await analyst.compute(Diff, diff, before, data, limit=COMPUTED_BYTES_MAX)
 
 
 async def _open(request: Request, version: Artifact | str, revision: int) -> Data:
@@ -144,13 +148,24 @@ async def _open(request: Request, version: Artifact | str, revision: int) -> Dat
     # Even a package's first rows need its annotations and splits in memory.
     if await asyncio.to_thread(sum, map(_bytes_to_read, data._joined_parts)) > COMPUTED_BYTES_MAX:
         raise ContentError(f"the annotations and splits of {data.name} are too large to read here: open its parts")
+    await asyncio.to_thread(_check_decoded_size, data._joined_parts, COMPUTED_BYTES_MAX)
     return data
 
 
 def _bytes_to_read(data: Data) -> int:
     """Return the size of a version's tables. Other files are not read."""
+    return sum(file.size for each in _tables(data) for file in each.files)
+
+
+def _tables(data: Data) -> list[Data]:
     parts = [each for each in data.parts.values() or [data] if each.artifact.uri and not is_report(each.artifact)]
-    return sum(file.size for each in parts if each.is_table for file in each.files)
+    return [each for each in parts if each.is_table]
+
+
+def _check_decoded_size(versions: Sequence[Data], limit: int) -> None:
+    from replica.console.data_previews import check_decoded_size
+
+    check_decoded_size([table for each in versions for table in _tables(each)], limit)
 
 
 async def _read_reports(metadata: AsyncMetadata, version: Artifact, revision: int) -> list[Artifact]:

@@ -40,6 +40,9 @@ _CODECS: Final = {
     "lz4": re.compile(rb"\x04\x22\x4d\x18"),
 }
 
+Meter = Callable[[int], None]
+"""Receives the sizes that stored bytes decode to, and raises to stop the read."""
+
 _CORRUPTION_ERRORS: Final = (OSError, EOFError, zlib.error, lzma.LZMAError, zipfile.BadZipFile)
 
 
@@ -51,6 +54,27 @@ def suffix_of(name: str) -> str:
     return parts[-1] if parts else ""
 
 
+class MeteredStream(io.RawIOBase):
+    """Passes the bytes of each read to ``observe``, which may raise."""
+
+    def __init__(self, stream: IO[bytes], observe: Callable[[bytes], None]) -> None:
+        self._stream, self._observe = stream, observe
+
+    def readable(self) -> bool:
+        """Return True."""
+        return True
+
+    def seek(self, offset: int, whence: int = 0) -> int:
+        """See `io.IOBase.seek`."""
+        return self._stream.seek(offset, whence)
+
+    def readinto(self, buffer: Any, /) -> int:
+        """See `io.RawIOBase.readinto`."""
+        self._observe(content := self._stream.read(len(buffer)))
+        buffer[: len(content)] = content
+        return len(content)
+
+
 @dataclass(frozen=True, slots=True)
 class TableFile:
     """One file of a table."""
@@ -59,6 +83,7 @@ class TableFile:
     raw: Callable[[], Any]
     """Opens the stored bytes as a seekable binary file."""
     split: str = ""
+    meter: Meter | None = None
 
     @contextmanager
     def open(self, *, seekable: bool = False) -> Iterator[IO[bytes]]:
@@ -71,6 +96,8 @@ class TableFile:
             raw = stack.enter_context(self.raw())
             try:
                 stream = self._decompress(raw, stack)
+                if (meter := self.meter) is not None and stream is not raw:
+                    stream = io.BufferedReader(MeteredStream(stream, lambda content: meter(len(content))))
                 if seekable and stream is not raw:
                     copy = stack.enter_context(tempfile.TemporaryFile())
                     shutil.copyfileobj(stream, copy)

@@ -17,7 +17,7 @@ from replica.datasets.content.connectors.schemas import conform, make_batch
 from replica.datasets.content.connectors.type_inference import TYPES
 from replica.datasets.content.errors import NotATable
 from replica.datasets.content.filters import Condition, filter_batch
-from replica.datasets.content.formats import TableFile
+from replica.datasets.content.formats import Meter, TableFile
 from replica.datasets.content.manifest import PATH, File, Manifest
 from replica.datasets.content.partitions import partition_values
 
@@ -30,11 +30,12 @@ class Table:
         manifest: Manifest,
         open_file: Callable[[File], Any],
         expect: Callable[[Iterable[File]], None] = lambda _: None,
+        meter: Meter | None = None,
     ) -> None:
         layout = manifest.table
         members = manifest.files if layout is None else [manifest.files[index] for index in layout.members]
         self._members, self._expect = members, expect
-        self._files = [TableFile(file.name, functools.partial(open_file, file)) for file in members]
+        self._files = [TableFile(file.name, functools.partial(open_file, file), meter=meter) for file in members]
         self._connector = connector_class(manifest.format)(self._files, manifest.form)
         self._types = manifest.options.types
         stored = self._connector.schema

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import datetime as dt
 import io
+import zipfile
+from contextlib import suppress
 from typing import Any
 
 from replica.datasets.content.delimited.detection import SAMPLE_LINES
@@ -24,6 +26,10 @@ class Sheet:
         self._file = file.name
         with file.open() as stream:
             content = io.BytesIO(stream.read())
+        if file.meter is not None:
+            with suppress(zipfile.BadZipFile), zipfile.ZipFile(content) as archive:  # .xls is not compressed
+                file.meter(sum(each.file_size for each in archive.infolist()))
+            content.seek(0)
         try:
             book = CalamineWorkbook.from_filelike(content)
             if name is None:

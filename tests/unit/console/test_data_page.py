@@ -1,6 +1,7 @@
 """The page of a version's data shows samples and results, and reads nothing outside the console's locations."""
 
 import base64
+import gzip
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -86,3 +87,51 @@ async def test_a_preview_reads_a_limited_number_of_bytes(console, tmp_path, monk
     text = await page(console, both)
     assert ("<td>part0row0</td>" in text, "<td>part1row22</td>" in text) == (True, False)
     assert "to read: open it in Python" in await page(console, large)
+
+
+def write_workbook(path):
+    with pytest.importorskip("xlsxwriter").Workbook(path) as book:
+        book.add_worksheet().write_column(0, 0, ["t", *(f"{n} {'x' * 30_000}" for n in range(70))])
+
+
+REPEATED = pa.table({"t": ["x" * 10_000] * 200})
+EXPANDING = {
+    "dictionary.parquet": lambda path: pq.write_table(REPEATED, path),
+    "plain.parquet": lambda path: pq.write_table(REPEATED, path, use_dictionary=False, compression="zstd"),
+    "nested.parquet": lambda path: pq.write_table(pa.table({"t.u": [[{"v": "x" * 10_000}] * 200]}), path),
+    "zeros.parquet": lambda path: pq.write_table(pa.table({"t": [[0.0] * 250_000]}), path),
+    "zstd.arrow": lambda path: feather.write_feather(REPEATED, path, compression="zstd"),
+    "lz4.arrow": lambda path: feather.write_feather(REPEATED, path, compression="lz4"),
+    "t.jsonl.gz": lambda path: path.write_bytes(gzip.compress(b'{"t": "%s"}' % (b"x" * 2_000_000))),
+    "t.csv.gz": lambda path: path.write_bytes(gzip.compress(b"n,t\n" + b"1,%s\n" % (b"x" * 10_000) * 200)),
+    "t.xlsx": write_workbook,
+}
+
+
+@pytest.mark.parametrize("name", EXPANDING)
+async def test_a_small_file_is_not_decoded_without_limit(console, tmp_path, monkeypatch, name):
+    EXPANDING[name](tmp_path / name)
+    version = await publish(console, data=tmp_path / name, copy=True)
+    monkeypatch.setattr("replica.console.pages.data.AUTOMATIC_BYTES_MAX", 100_000)
+    text = await page(console, version)
+    assert ("Compute the profile" in text, "Not everything" in text) == (True, False)
+    monkeypatch.setattr("replica.console.pages.data.COMPUTED_BYTES_MAX", 100_000)
+    for parameters in ({"profile": 1}, {"with": version.name}):
+        assert "when decoded" in await page(console, version, **parameters)
+    monkeypatch.setattr("replica.console.data_previews.TABLE_BYTES_MAX", 100_000)
+    assert "when decoded" in await page(console, version)
+
+
+async def test_annotations_are_not_decoded_without_limit(console, monkeypatch):
+    rows = await publish(console, data={"id": range(200)}, key="id")
+    labels = await publish(console, "labels", "annotation", of=[rows], data=REPEATED.add_column(0, "id", [range(200)]))
+    monkeypatch.setattr("replica.console.pages.data.COMPUTED_BYTES_MAX", 100_000)
+    assert "when decoded" in await page(console, await console.md.package("p", [rows, labels]))
+
+
+async def test_columns_that_arrow_cannot_read_as_a_dictionary_are_shown(console, tmp_path):
+    pq.write_table(pa.table({"t": pa.array(["cell"], pa.string_view())}), tmp_path / "view.parquet")
+    delta = {"use_dictionary": False, "column_encoding": "DELTA_BYTE_ARRAY"}
+    pq.write_table(pa.table({"t": ["cell"]}), tmp_path / "delta.parquet", **delta)
+    for name in ("view.parquet", "delta.parquet"):
+        assert "<td>cell</td>" in await page(console, await publish(console, data=tmp_path / name, copy=True))

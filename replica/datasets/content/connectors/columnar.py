@@ -10,10 +10,11 @@ import pyarrow as pa
 import pyarrow.dataset as ds
 import pyarrow.parquet as pq
 
+from replica.datasets.content.connectors.metering import decompressed_size, metered_batches, parquet_batches
 from replica.datasets.content.connectors.registry import FileWarn, Form
 from replica.datasets.content.connectors.schemas import conform, decode_schema, encode_schema
 from replica.datasets.content.errors import NotATable
-from replica.datasets.content.formats import TableFile
+from replica.datasets.content.formats import MeteredStream, TableFile
 from replica.datasets.content.options import ReadOptions
 
 STREAMED_ROWS: Final = 1 << 17
@@ -38,6 +39,9 @@ class Parquet:
     def batches(self, index: int, columns: list[str], condition: Any) -> Iterator[Any]:
         """See `FormatConnector`."""
         with self._files[index].open(seekable=True) as stream:
+            if (meter := self._files[index].meter) is not None:
+                yield from parquet_batches(stream, columns, meter)
+                return
             if condition is None and columns and (batches := _stream_large_groups(stream, columns)) is not None:
                 yield from batches
                 return
@@ -62,7 +66,11 @@ class ArrowIpc:
     def batches(self, index: int, columns: list[str], condition: Any) -> Iterator[Any]:
         """See `FormatConnector`."""
         with self._files[index].open(seekable=True) as stream:
-            yield from _open_ipc(stream)[1]
+            if (meter := self._files[index].meter) is None:
+                yield from _open_ipc(stream)[1]
+            else:
+                metered: Any = MeteredStream(stream, lambda content: meter(decompressed_size(content)))
+                yield from metered_batches(_open_ipc(metered)[1], meter)
 
 
 def _stream_large_groups(stream: IO[bytes], columns: list[str]) -> Iterator[Any] | None:

@@ -1,0 +1,67 @@
+"""Reads Parquet and Arrow files for a caller that limits their decoded size. Sizes are reported before decoding."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from typing import IO, Any, Final
+
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.parquet as pq
+
+from replica.datasets.content.formats import Meter
+
+BATCH_ROWS: Final = 8192
+
+_FRAME: Final = re.compile(rb"\0\0(?:\x28\xb5\x2f\xfd|\x04\x22\x4d\x18)")
+"""In an Arrow file, a Zstandard or LZ4 frame follows its decompressed length, a little-endian int64."""
+
+
+def decompressed_size(content: bytes) -> int:
+    """Return the size of the compressed buffers in a part of an Arrow file, once they are decompressed."""
+    starts = (each.start() for each in _FRAME.finditer(content, 6))
+    return sum(int.from_bytes(content[start - 6 : start], "little") for start in starts)
+
+
+def parquet_batches(stream: IO[bytes], columns: list[str], meter: Meter) -> Iterator[Any]:
+    """Yield batches in which text is still dictionary-encoded, because one stored value may stand for millions."""
+    metadata = pq.read_metadata(stream)
+    leaves = [metadata.schema.column(index) for index in range(metadata.num_columns)]
+    prefixes = tuple(f"{name}." for name in columns)
+    wanted = [index for index, leaf in enumerate(leaves) if f"{leaf.path}.".startswith(prefixes)]
+    # Arrow cannot cast a dictionary to a view type.
+    has_views = any("_view" in str(kind) for kind in metadata.schema.to_arrow_schema().types)
+    for number in range(metadata.num_row_groups):
+        group = metadata.row_group(number)
+        chunks = {index: group.column(index) for index in wanted}
+        meter(sum(each.total_uncompressed_size for each in chunks.values()))
+        values = sum(each.num_values * max(leaves[index].length, 8) for index, each in chunks.items())
+        encoded = [index for index, each in chunks.items() if _has_text_dictionary(each) and not has_views]
+        file = pq.ParquetFile(stream, metadata=metadata, read_dictionary=encoded, pre_buffer=False)
+        batches = file.iter_batches(BATCH_ROWS, [number], columns)
+        for start in range(0, group.num_rows, BATCH_ROWS):
+            meter(values * min(BATCH_ROWS, group.num_rows - start) // group.num_rows)
+            yield from metered_batches(islice(batches, 1), meter)
+        yield from metered_batches(batches, meter)
+
+
+def _has_text_dictionary(chunk: Any) -> bool:
+    # Arrow cannot read the delta encodings as a dictionary.
+    return chunk.physical_type == "BYTE_ARRAY" and not any(each.startswith("DELTA") for each in chunk.encodings)
+
+
+def metered_batches(batches: Iterable[Any], meter: Meter) -> Iterator[Any]:
+    """Yield the batches, after reporting what their dictionaries expand to."""
+    for batch in batches:
+        meter(sum(map(_expanded_size, batch.columns)))
+        yield batch
+
+
+def _expanded_size(array: Any) -> int:
+    if pa.types.is_dictionary(array.type) and any(word in str(array.type.value_type) for word in ("string", "binary")):
+        return int(pc.sum(pc.binary_length(array.dictionary).take(array.indices)).as_py() or 0)
+    if pa.types.is_struct(array.type):
+        return sum(map(_expanded_size, array.flatten()))
+    return _expanded_size(array.values) if hasattr(array, "values") else 0
