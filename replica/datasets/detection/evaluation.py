@@ -14,7 +14,7 @@ from typing import Final
 import numpy as np
 
 from replica.datasets.detection.detector import Detector
-from replica.datasets.detection.labels import Labels
+from replica.datasets.detection.labels import SAMPLE_ROWS, Labels, find_reordering
 from replica.datasets.detection.table import Bits, Ints, Table, TableError
 
 ROWS_PER_ROUND: Final = 5
@@ -80,6 +80,9 @@ def ground_truth(dirty: Table, clean: Table) -> tuple[list[list[str]], Bits]:
             f"{clean.rows} rows of {', '.join(clean.names)}"
         )
     right = [[column.values[code] for code in column.codes] for column in clean.columns]
+    sample = range(0, dirty.rows, -(-dirty.rows // SAMPLE_ROWS))
+    if moved := find_reordering(dirty, {(row, k): cells[row] for row in sample for k, cells in enumerate(right)}):
+        raise TableError(f"the tables do not have their rows in the same order ({moved}): sort both alike")
     wrong = np.array(
         [
             [column.values[code] != value for code, value in zip(column.codes, cells, strict=True)]

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from decimal import Decimal
+from itertools import islice
 from typing import Any, Final
 
 import numpy as np
@@ -18,6 +19,9 @@ NO: Final = frozenset({"no", "n", "false", "0", "right"})
 
 EMPTY: Final = "(empty)"
 """In the column ``right`` of a label file: the cell should be empty."""
+
+SAMPLE_ROWS: Final = 100
+"""How many corrected rows `find_reordering` examines."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,6 +144,11 @@ class Labels:
     @classmethod
     def _from_corrections(cls, table: Table, cells: Iterable[tuple[int, int, str]]) -> Labels:
         last = {(row, column): value for row, column, value in cells}
+        if (moved := find_reordering(table, last)) is not None:
+            raise TableError(
+                f"the corrected rows are other rows of the table ({moved}): they were numbered in another order or "
+                "version. Check the table that they were taken from"
+            )
         return cls._from_cells(
             (row, column, table.value(row, column) != value, value) for (row, column), value in last.items()
         )
@@ -153,6 +162,41 @@ class Labels:
             np.array([each[2] for each in known], dtype=np.float64),
             tuple(each[3] for each in known),
         )
+
+
+def find_reordering(table: Table, corrected: Mapping[tuple[int, int], str]) -> str | None:
+    """Describe an example if most corrected rows are really other rows of the table, as after sorting it.
+
+    Such a row has a value that is unique to the other row, and agrees with it in most cells, more than with its own.
+    """
+    rows: dict[int, dict[int, str]] = {}
+    for (row, column), value in corrected.items():
+        rows.setdefault(row, {})[column] = value
+    sample = dict(islice(rows.items(), SAMPLE_ROWS))
+
+    def agreement(cells: dict[int, str], row: int) -> int:
+        return sum(table.value(row, column) == value for column, value in cells.items())
+
+    changed = {row: cells for row, cells in sample.items() if len(cells) - agreement(cells, row) > 1}
+    needed = max(len(sample) // 2 + 1, 3)
+    if len(changed) < needed:
+        return None
+    owners: dict[tuple[int, str], int] = {}
+    for index, held in enumerate(table.columns):
+        wanted = {cells.get(index) for cells in changed.values()}
+        for code, value in enumerate(held.values):
+            if value in wanted and held.counts[code] == 1:
+                owners[index, value] = int((held.codes == code).argmax())
+    moved = {
+        row: other
+        for row, cells in changed.items()
+        for other in {owners[each] for each in cells.items() if each in owners}
+        if agreement(cells, other) > max(len(cells) / 2, agreement(cells, row) + 1)
+    }
+    if len(moved) < needed:
+        return None
+    row, other = next(iter(moved.items()))
+    return f"counting from 1, row {row + 1} has the values of row {other + 1}"
 
 
 def _is_round(examples: Any) -> bool:

@@ -68,3 +68,16 @@ def test_tables_that_do_not_match_are_refused():
         next(evaluate(other, CLEAN))
     with pytest.raises(TableError, match="cannot be labelled"):
         next(evaluate(CLEAN, CLEAN, rows=[240]))
+
+
+@pytest.mark.parametrize("order", [slice(None, None, -1), slice(1, None)], ids=["reversed", "shifted"])
+def test_rows_in_another_order_are_not_taken_for_corrections(order):
+    columns = {"id": [f"n{n}" for n in range(40)], "name": [f"x{n}" for n in range(40)], "kind": ["a"] * 40}
+    other = Table.of({name: cells[order] for name, cells in columns.items()})
+    table = Table.of({name: cells[: other.rows] for name, cells in columns.items()})
+    with pytest.raises(TableError, match="same order"):
+        next(evaluate(table, other, rows=[5]))
+    with pytest.raises(TableError, match="another order"):
+        labels_of(table, [[other.value(row, k) for row in range(other.rows)] for k in range(3)], range(5))
+    swapped = {name: [cells[1], cells[0], *cells[2:]] for name, cells in columns.items()}
+    assert labels_of(table, list(swapped.values()), range(5)).wrong.sum() == 4
