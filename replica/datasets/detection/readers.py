@@ -7,6 +7,7 @@ header; blank lines and a title above the header are not counted.
 from __future__ import annotations
 
 import unicodedata
+import zipfile
 from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
@@ -15,6 +16,7 @@ from typing import Any, Final
 from replica.datasets.content.cells import read_cells
 from replica.datasets.content.data import Data
 from replica.datasets.content.errors import NotATable, warn_about
+from replica.datasets.content.formats import SUFFIXES, suffix_of
 from replica.datasets.content.options import ReadOptions, read_options
 from replica.datasets.detection.labels import Labels
 from replica.datasets.detection.table import Table, TableError, text
@@ -81,6 +83,9 @@ def read_labels(path: str | Path, table: Table) -> Labels:
 
 def read_rows(path: str | Path) -> tuple[list[str], list[list[str]]]:
     """Read a file's header and rows, all of equal width. Raises `TableError`, `TextFileError`, `OSError`."""
+    if SUFFIXES.get(suffix_of(Path(path).name)) == "excel" and zipfile.is_zipfile(path):
+        book = read_table(path, {"header": True, "empty_rows": "drop"})
+        return list(book.names), [[book.value(row, k) for k in range(len(book.names))] for row in range(book.rows)]
     try:
         return parse_csv(unicodedata.normalize("NFC", read_text(path)))
     except CsvError as error:

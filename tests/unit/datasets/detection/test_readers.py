@@ -199,3 +199,12 @@ def test_locale_reformatting_is_reported_and_real_corrections_are_not(saved, val
     table = read_table(saved(f"name,x\nAda,{value}\n"))
     assert read_labels(saved(f"row;name;x\n1;Ada;{written}\n"), table).respelt(table) == {"x": (value, written)}
     assert read_labels(saved(f"row;name;x\n1;Ada;{corrected}\n"), table).respelt(table) == {}
+
+
+def test_labels_are_read_from_a_workbook(saved, tmp_path):
+    with pytest.importorskip("xlsxwriter").Workbook(tmp_path / "labels.xlsx") as book:
+        sheet = book.add_worksheet()
+        for number, row in enumerate([("row", "city", "size"), (2, "Linz", 2), (), (1, "Wien", 1.5)]):
+            sheet.write_row(number, 0, row)
+    labels = read_labels(tmp_path / "labels.xlsx", read_table(saved(PLAIN)))
+    assert labels.cells() == [(1, 1, True, "Linz"), (1, 2, False, "2"), (0, 1, False, "Wien"), (0, 2, False, "1.5")]
