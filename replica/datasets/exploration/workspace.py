@@ -15,6 +15,7 @@ import numpy as np
 import pyarrow as pa
 
 from replica.datasets.content import ContentError
+from replica.datasets.content.delimited.headers import MISSING
 from replica.datasets.exploration.sample_table import SampleTable
 
 MEMORY_LIMIT: Final = "400MB"
@@ -105,7 +106,28 @@ def comparable(expression: str, one: Any, other: Any) -> str:
         return f"{expression}::DOUBLE"
     if all(pa.types.is_timestamp(kind) or pa.types.is_date(kind) for kind in kinds):
         return f"{expression}::TIMESTAMP"
+    if pa.string() in kinds:
+        return _canonical_text(f"{expression}::VARCHAR", kinds[kinds[0] == pa.string()])
     return f"{expression}::VARCHAR"
+
+
+def _canonical_text(text: str, kind: Any) -> str:
+    """Return the SQL that spells a text like the value of another type that it stands for, if it loses no digits.
+
+    One odd cell makes a CSV column text, which does not change the other cells.
+    """
+    if pa.types.is_floating(kind) or pa.types.is_decimal(kind):
+        plain = f"length({text}) <= 15 AND regexp_full_match({text}, '-?(0|[1-9][0-9]*)([.][0-9]+)?(e[-+]?[0-9]+)?')"
+        value = f"CASE WHEN {plain} THEN TRY_CAST({text} AS DOUBLE)::VARCHAR END"
+    elif pa.types.is_timestamp(kind):
+        plain = f"regexp_full_match({text}, '[0-9-]{{10}}[T ][0-9:]+([.][0-9]{{1,6}})?')"
+        value = f"CASE WHEN {plain} THEN TRY_CAST({text} AS TIMESTAMP)::VARCHAR END"
+    elif pa.types.is_boolean(kind):
+        value = f"CASE WHEN lower({text}) IN ('true', 'false') THEN lower({text}) END"
+    else:
+        value = "NULL"
+    missing = ", ".join(f"'{each}'" for each in ("", *MISSING))
+    return f"CASE WHEN {text} NOT IN ({missing}) THEN coalesce({value}, {text}) END"
 
 
 def is_number(kind: Any) -> bool:

@@ -125,3 +125,26 @@ def test_values_that_share_a_hash_or_a_double_are_told_apart(version):
     }
     before, after = (version(pa.table({"id": [1, 2]} | {k: v[n] for k, v in columns.items()})) for n in range(2))
     assert diff(before, after, key="id").changed_by_column == dict.fromkeys(columns, 1)
+
+
+@pytest.mark.parametrize(
+    "cells",
+    [
+        ["1", "2.50", "-0.5", "", "NA"],
+        ["1", "20", "", "NA"],
+        ["True", "False", ""],
+        ["2024-01-05T10:00:00", "2024-01-05T10:00:30", ""],
+    ],
+)
+def test_a_cell_that_turns_its_column_into_text_is_the_only_change(table, cells):
+    def version(name, last):
+        return table(name, "id,x\n" + "".join(f"{n},{cell}\n" for n, cell in enumerate([*cells, last])))
+
+    before, after = version("a.csv", cells[0]), version("b.csv", "see note")
+    for found in (diff(before, after, key="id"), diff(after, before, key="id")):
+        assert (list(found.columns_retyped), found.changed) == (["x"], 1)
+
+
+def test_lost_digits_are_a_change(version):
+    before = version({"id": [1, 2, 3], "x": ["007", "9007199254740993", "7"]}, key="id")
+    assert diff(before, version({"id": [1, 2, 3], "x": [7.0, 2.0**53, 7.0]}, key="id")).changed == 2
