@@ -23,7 +23,7 @@ from replica.datasets.content.connectors.json_values import (
 from replica.datasets.content.connectors.registry import FileWarn, Form
 from replica.datasets.content.connectors.schemas import decode_schema, encode_schema
 from replica.datasets.content.errors import ContentError, NotATable
-from replica.datasets.content.formats import TableFile
+from replica.datasets.content.formats import TableFile, suffix_of
 from replica.datasets.content.options import ReadOptions
 
 CHUNK_BYTES: Final = 4 << 20
@@ -50,6 +50,9 @@ class JsonLines:
                     rows[-1] += _observe(shape, chunk)
         if not shape.fields:
             raise NotATable(f"{files[0].name}: no object has any field")
+        is_document = rows == [1] and suffix_of(files[0].name) not in {"jsonl", "ndjson"}
+        if is_document and all(each.tags & {"object", "list"} for each in shape.fields.values()):
+            warn(files[0].name, "one object was read as one row: write an object per row (pandas: orient='records')")
         # A declared column is read as the text that was written, and cast afterwards.
         fields = [
             (name, pa.string() if name in options.types else each.arrow_type(lambda text: warn("", text), name))

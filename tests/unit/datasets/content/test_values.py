@@ -475,3 +475,10 @@ def test_download_placeholders_are_rejected(table, content, message):
 def test_a_table_in_an_archive_gives_a_warning(table, name):
     with pytest.warns(DataWarning, match="unpack"):
         assert not table(name, b"archive").is_table
+
+
+@pytest.mark.parametrize("orient", ["columns", "index", "split", "table"])
+def test_a_frame_that_is_one_json_object_gives_a_warning(table, orient):
+    with pytest.warns(DataWarning) as caught:
+        table("t.json", pd.DataFrame({"a": [1, 2], "b": [3, 4]}).to_json(orient=orient))
+    assert any("orient='records'" in str(each.message) for each in caught)
