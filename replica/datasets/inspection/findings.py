@@ -13,6 +13,7 @@ import numpy as np
 
 from replica.atomic_files import AtomicFile
 from replica.datasets.inspection.errors import InspectionError
+from replica.datasets.inspection.measures import MEASURES
 from replica.datasets.inspection.records import Array
 from replica.datasets.inspection.report import LINES, render_report
 from replica.datasets.inspection.score_matrix import Finding, Sheet
@@ -58,6 +59,9 @@ class Findings:
 
     def strongest(self, count: int = 20, measure: str | None = None, *, believed: bool = True) -> list[Finding]:
         """Return the top findings by `Sheet.strength`; by default only the statistically significant ones."""
+        known = {*MEASURES, *(sheet.measure for sheet in self.sheets)}
+        if measure is not None and measure not in known and not measure.startswith(("logistic l", "linear")):
+            raise InspectionError(f"there is no measure {measure!r} in these findings; there are {self.measures}")
         found: list[tuple[float, int, int, int]] = []
         for number, sheet in enumerate(self.sheets):
             if sheet.guess or measure not in {None, sheet.measure}:

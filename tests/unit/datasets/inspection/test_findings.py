@@ -56,3 +56,8 @@ def test_a_file_of_a_later_format_says_so(tmp_path):
     (tmp_path / "found").write_text('{"format": 9}\n')
     with pytest.raises(InspectionError, match="has format 9, and this version reads 1"):
         read(tmp_path / "found")
+
+
+def test_a_misspelt_measure_is_an_error(findings):
+    with pytest.raises(InspectionError, match=r"no measure 'corelation'.*'correlation'"):
+        findings.strongest(3, "corelation")
