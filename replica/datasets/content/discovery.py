@@ -37,6 +37,7 @@ _AUXILIARY: Final = re.compile(
     r"(?:^|/)(?:\.|_[^/=.]*$|_(?:temporary|delta_log|spark_metadata)/)"  # hidden files, and markers such as _SUCCESS
     r"|(?:^|/)(?i:readme|licen[sc]e|notice|citation|changelog)(?:\.(?:md|txt|rst|cff))?$"
     r"|(?:^|/)(?:dataset_infos?|dataset_dict)\.json$|\.crc$|_\$folder\$$"
+    r"|(?:^|/)~\$[^/]*\.(?i:xls|doc|ppt)\w?$"  # Office's lock file of an open document
 )
 _ARCHIVE: Final = re.compile(r"(?i)(.+)\.(?:tar(?:\.\w+)?|tgz|7z|rar)")
 _UNDERSCORED: Final = re.compile(r"(?:^|/)_[^/=]*(?:/|$)")

@@ -182,3 +182,7 @@ def test_overlapping_or_merged_splits_give_a_warning(directory, names, message):
 def test_decimals_are_not_rounded_to_match_floats_in_another_file(directory):
     with pytest.raises(NotATable, match=r"a.parquet.*'x'"):
         directory({"a.parquet": {"x": [Decimal("1234567890123456789.12")]}, "b.parquet": {"x": [1.5]}})
+
+
+def test_the_lock_file_of_an_open_workbook_is_not_data(directory):
+    assert list(directory({"a.csv": "x\n1\n", "~$a.xlsx": b"\x05alice   "})) == [{"x": 1}]
