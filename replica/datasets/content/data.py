@@ -137,9 +137,9 @@ class Data:
         """Return False if selecting a split would undo the selection of another part, and yield samples outside it."""
         return self._package_split is None or own[name] == own[self._package_split]
 
-    def split(self, name: str) -> Data:
+    def split(self, name: str | int) -> Data:
         """Return the data of one split. Raises `NoData`, and `WrongKey` if a package's part cannot be applied."""
-        own, directories = self._package_splits, self._base._split_files
+        name, own, directories = str(name), self._package_splits, self._base._split_files
         if name not in own and name not in directories:
             known = ", ".join({**own, **directories})
             raise NoData(f"{self.name} has no split {name!r}; it has {known or 'none'}")

@@ -89,3 +89,8 @@ def test_a_package_of_two_data_sets_has_no_single_table(md, people):
     with pytest.raises(ContentError, match=r"other@1\.0\.0"):
         data.to_arrow()
     assert data.parts["other@1.0.0"].to_arrow().to_pydict() == {"x": [1]}
+
+
+def test_a_fold_is_selected_by_its_number(md, people):
+    folds = annotation(md, people, "folds", {"id": [1, 2, 3], "fold": [0, 1, 0]}, kind="split")
+    assert md.open(md.package("all", [people, folds])).split(0).to_arrow()["id"].to_pylist() == [3, 1]
