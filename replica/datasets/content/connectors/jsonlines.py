@@ -50,7 +50,7 @@ class JsonLines:
                     rows[-1] += _observe(shape, chunk)
         if not shape.fields:
             raise NotATable(f"{files[0].name}: no object has any field")
-        is_document = rows == [1] and suffix_of(files[0].name) not in {"jsonl", "ndjson"}
+        is_document = rows == [1] and _is_object_document(files[0])
         if is_document and all(each.tags & {"object", "list"} for each in shape.fields.values()):
             warn(files[0].name, "one object was read as one row: write an object per row (pandas: orient='records')")
         # A declared column is read as the text that was written, and cast afterwards.
@@ -72,6 +72,12 @@ class JsonLines:
                     rows = [convert_value(row, kind) for row in parse_rows(chunk)]
                     table = pa.Table.from_struct_array(pa.array(rows, kind))
             yield from table.to_batches()
+
+
+def _is_object_document(file: TableFile) -> bool:
+    """Return True if a file of one row is neither a list nor named as JSON Lines."""
+    with file.open() as stream:
+        return suffix_of(file.name) not in {"jsonl", "ndjson"} and b"[" not in stream.read(256).partition(b"{")[0]
 
 
 @contextmanager
