@@ -6,10 +6,11 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, BinaryIO, Final
 
 import click
 
+from replica.atomic_files import AtomicFile
 from replica.cli.arguments import OutputPath
 from replica.cli.connection import connection_options
 from replica.cli.datasets.read_options import printing_warnings, read_flags
@@ -125,12 +126,14 @@ def read(
         if limit is None and output is None:
             limit = ROWS_SHOWN
         table = _first(data, names, limit) if data.is_table or names or output else _listing(data, limit)
+        if output is not None:
+            _write(table, output)
     if output is not None:
-        _write(table, output)
         click.echo(f"wrote {len(table)} rows to {printable(str(output))}", err=as_json)
         return
     rows = table.to_pylist()
     if as_json:
+        _warn_of_infinities(table)
         for row in rows:
             click.echo(json_text(_jsonable(row)))
         return
@@ -164,19 +167,55 @@ def _listing(data: Any, limit: int | None) -> Any:
 
 
 def _write(table: Any, path: Path) -> None:
-    match path.suffix.lower():
+    """Write a table. Raises `ContentError`, and then leaves an existing file as it was."""
+    import pyarrow as pa
+
+    from replica.datasets.content import ContentError
+
+    suffix = path.suffix.lower()
+    is_pipe = path.exists() and not path.is_file()
+    try:
+        with path.open("wb") if is_pipe else AtomicFile(path.resolve(), durable=False) as file:
+            _encode(table, suffix, file)
+    except (pa.ArrowInvalid, pa.ArrowNotImplementedError) as error:
+        advice = "" if suffix == ".parquet" else "write .parquet, or "
+        raise ContentError(
+            f"{path} was not written, because {suffix} cannot hold a column ({error}): {advice}choose --columns"
+        ) from None
+
+
+def _encode(table: Any, suffix: str, file: BinaryIO) -> None:
+    match suffix:
         case ".parquet":
             import pyarrow.parquet as pq
 
-            pq.write_table(table, path)
+            pq.write_table(table, file)
         case ".csv":
             import pyarrow.csv as arrow_csv
 
-            arrow_csv.write_csv(table, path)
+            arrow_csv.write_csv(table, file)
         case _:
-            with path.open("w", encoding="utf-8") as file:
-                for batch in table.to_batches(max_chunksize=10_000):
-                    file.writelines(f"{json_text(_jsonable(row))}\n" for row in batch.to_pylist())
+            _warn_of_infinities(table)
+            for batch in table.to_batches(max_chunksize=10_000):
+                file.writelines(f"{json_text(_jsonable(row))}\n".encode() for row in batch.to_pylist())
+
+
+def _warn_of_infinities(table: Any) -> None:
+    for name, column in zip(table.column_names, table.columns, strict=True):
+        if any(map(_has_infinity, column.chunks)):
+            message = f"the column {name!r} has infinite values, which become null in JSON; Parquet keeps them"
+            click.echo(f"Warning: {printable(message)}", err=True)
+
+
+def _has_infinity(array: Any) -> bool:
+    import pyarrow as pa
+    import pyarrow.compute as pc
+
+    if pa.types.is_struct(array.type):
+        return any(map(_has_infinity, array.flatten()))
+    if pa.types.is_list(array.type) or pa.types.is_large_list(array.type) or pa.types.is_fixed_size_list(array.type):
+        return _has_infinity(array.flatten())
+    return bool(pa.types.is_floating(array.type) and pc.any(pc.is_inf(array.cast(pa.float64()))).as_py())
 
 
 def _jsonable(value: Any) -> Any:

@@ -2,6 +2,7 @@
 
 import json
 
+import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 from click.testing import CliRunner
@@ -169,3 +170,16 @@ def test_no_output_replaces_a_file_of_the_version(run, published, tmp_path):
     ):
         assert "would be overwritten" in run(*command, status=2)
     assert published.read_bytes() == content
+
+
+def test_an_export_reports_what_its_format_cannot_hold(run, tmp_path):
+    table = pa.table({"x": [float("inf")], "list": [[1.0]]})
+    pq.write_table(table, tmp_path / "source.parquet")
+    run("publish", "t", tmp_path / "source.parquet")
+    (kept := tmp_path / "kept.csv").write_text("earlier")
+    assert "write .parquet" in run("read", "t", "--output", kept, status=1)
+    assert kept.read_text() == "earlier"
+    assert "column 'x' has infinite values" in run("read", "t", "--output", tmp_path / "t.jsonl")
+    assert "Warning" not in run("read", "t", "--columns", "list", "--output", tmp_path / "t.jsonl")
+    run("read", "t", "--output", tmp_path / "t.parquet")
+    assert pq.read_table(tmp_path / "t.parquet").to_pydict() == table.to_pydict()
