@@ -2,6 +2,7 @@
 
 import json
 
+import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 from click.testing import CliRunner
@@ -154,3 +155,31 @@ def test_without_any_store_publishing_starts_the_local_one_and_reading_fails_at_
     assert "there is no local store" in refused.stderr
     assert CliRunner().invoke(main, ["data", "publish", "t", str(tmp_path / "t.csv")]).stdout == "published t@1.0.0\n"
     assert opened == ["local:"]
+
+
+def test_no_output_replaces_a_file_of_the_version(run, published, tmp_path):
+    content = published.read_bytes()
+    (link := tmp_path / "link.csv").hardlink_to(published)
+    with connect(f"file:{tmp_path / 'store'}") as store:
+        Metadata(store).package("all", [Metadata(store).resolve("people")])
+    for command in (
+        ("read", "people", "--limit", 1, "--output", published),
+        ("read", "all", "--limit", 1, "--output", link),
+        ("check", "people@1.0.0", "--findings", published),
+        ("check", published, "--html", link),
+    ):
+        assert "would be overwritten" in run(*command, status=2)
+    assert published.read_bytes() == content
+
+
+def test_an_export_reports_what_its_format_cannot_hold(run, tmp_path):
+    table = pa.table({"x": [float("inf")], "list": [[1.0]]})
+    pq.write_table(table, tmp_path / "source.parquet")
+    run("publish", "t", tmp_path / "source.parquet")
+    (kept := tmp_path / "kept.csv").write_text("earlier")
+    assert "write .parquet" in run("read", "t", "--output", kept, status=1)
+    assert kept.read_text() == "earlier"
+    assert "column 'x' has infinite values" in run("read", "t", "--output", tmp_path / "t.jsonl")
+    assert "Warning" not in run("read", "t", "--columns", "list", "--output", tmp_path / "t.jsonl")
+    run("read", "t", "--output", tmp_path / "t.parquet")
+    assert pq.read_table(tmp_path / "t.parquet").to_pydict() == table.to_pydict()
