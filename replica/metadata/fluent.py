@@ -296,7 +296,8 @@ def logs(
     - It has standard output and standard error, also of C libraries and child processes. On Windows, it has only what
       Python writes. The streams still reach their destinations.
     - It keeps the first 128 KiB and the last 896 KiB, 4,000 characters of a line, and the last state of a progress bar.
-    - Secrets are masked by name, as in ``api_key: ...``, by form, and by value if an environment variable has them.
+    - Secrets are masked by name, as in ``api_key: ...``, by form, and by value if the environment or
+      ``storage_options`` has them.
     - It is uploaded every second at first, and later every 30 s. If the process is killed, the next attempt on its
       host or ``synod md sync`` uploads the rest, up to the last second.
 

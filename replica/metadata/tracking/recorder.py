@@ -46,7 +46,7 @@ from replica.metadata.tracking.files import (
 from replica.metadata.tracking.images import is_array
 from replica.metadata.tracking.media import MediaEncoder
 from replica.metadata.tracking.records import Input, LoggedFile, Params, Points, Tags
-from replica.metadata.tracking.redaction import REDACTED, TextMask, redact
+from replica.metadata.tracking.redaction import REDACTED, TextMask, find_secrets, redact
 from replica.metadata.tracking.settings import logger
 from replica.metadata.tracking.spool import LogKind, LogWriter
 
@@ -235,7 +235,8 @@ class Recorder:
     def mask(self) -> Callable[[str], str]:
         """Masks the secrets in output and in error messages, unless the run keeps them."""
         options = self.config.options
-        return TextMask(os.environ, [options.token, options.password]) if self.config.mask_secrets else str
+        secrets = [options.token, options.password, *find_secrets("storage_options", self.config.storage_options)]
+        return TextMask(os.environ, secrets) if self.config.mask_secrets else str
 
     def note_failure(self, error: BaseException | None) -> None:
         """Tag the run with the traceback of the exception that ends this process's part, if that is a failure."""

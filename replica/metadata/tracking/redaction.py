@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 REDACTED: Final = "REDACTED"
@@ -15,7 +15,7 @@ _SECRET_NAME: Final = re.compile(
     r"|(?:api|access|secret|private|account|auth|app|license|signing|encryption|subscription|master|admin)_?keys?"
     r"|(?:wandb|openai|hf|anthropic|gemini|cohere|comet|neptune|kaggle|aws|azure|ssh)_?keys?"
     r"|(?:hf|hub|api|access|auth)_(?:token|key)_(?:read|write|ro|rw|prod|dev|test)"
-    r"|(?:api|access|auth)_tokens)" + _SUFFIX
+    r"|(?:api|access|auth)_tokens|storage_options_key)" + _SUFFIX
 )
 _TOKEN_NAME: Final = re.compile(r"(?:^|_|hf|hub|api|auth|access|session|refresh)token" + _SUFFIX)
 _VOCABULARY_NAME: Final = re.compile(
@@ -45,11 +45,14 @@ _URL_PASSWORD: Final = re.compile(r"(://[^\s:/]*:)[^\s/]+(?=@)")
 _ISSUED_KEY: Final = re.compile(
     r"\b(?:(?:hf_|gh[pousr]_|sk-)[A-Za-z0-9]{30,}|(?:github_pat_|glpat-|sk-proj-|sk-ant-)[\w-]{20,})"
     r"|(?<=\bBearer )[\w.~+/-]{20,}=*"
+    r"|(?:(?<=[?&=]sig=)|(?<=[?&]Signature=)|(?<=-Amz-Signature=)|(?<=-Goog-Signature=))[\w%+/=~-]+"
 )
 _ASSIGNED_NAME: Final = re.compile(r"""(?<![\w.-])(?:([\w.-]++)(?:=|['"]: ?)|(--[\w.-]++) (?!-))""")
 _ASSIGNED_VALUE: Final = re.compile(r"""(['"])((?:(?!\1).)*)|[^\s&;,(){}'"]*""")
 _PRINTED_NAME: Final = re.compile(r"""(?<![\w.-])([\w.-]++)['"]?(?: *: +| += +| {2,}| *[│|] *)(?:(?:Basic|Bearer) )?""")
-_MAY_HAVE_SECRET: Final = re.compile(r"token|key|secret|pass|pwd|credential|authoriz|bearer|://|hf_|gh._|sk-|pat[_-]")
+_MAY_HAVE_SECRET: Final = re.compile(
+    r"token|key|secret|pass|pwd|credential|authoriz|bearer|://|hf_|gh._|sk-|pat[_-]|sig=|signature="
+)
 KNOWN_SECRET_CHARACTERS_MIN: Final = 8
 _LITERALS: Final = frozenset({"none", "null", "true", "false"})
 
@@ -83,6 +86,17 @@ def redact(name: str, value: Any) -> Any:
     if is_secret(name, value):
         return REDACTED
     return _redact_text(value) if isinstance(value, str) else value
+
+
+def find_secrets(name: str, value: object) -> Iterator[str]:
+    """Yield the secrets in nested options, also those in a connection string such as ``AccountKey=X;...``."""
+    if isinstance(value, Mapping):
+        for key, inner in value.items():
+            yield from find_secrets(f"{name}.{key}", inner)
+    elif isinstance(value, str):
+        for key, text in [(name, value), *(part.partition("=")[::2] for part in value.split(";"))]:
+            if is_secret(key, text):
+                yield text
 
 
 def redact_arguments(arguments: Sequence[str]) -> list[str]:
@@ -131,7 +145,7 @@ class TextMask:
 
 
 def _redact_text(text: str) -> str:
-    """Mask passwords in URLs, keys of well-known issuers, and ``name=value`` as in a query, JSON or a ``repr``."""
+    """Mask passwords and signatures in URLs, well-known keys, and ``name=value`` as in a query, JSON or a ``repr``."""
     return _redact_assignments(_ISSUED_KEY.sub(REDACTED, _URL_PASSWORD.sub(rf"\1{REDACTED}", text)), _ASSIGNED_NAME)
 
 

@@ -8,12 +8,14 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+import synod
 from replica.metadata.tracking.recorder import validate_params
 from replica.metadata.tracking.redaction import redact
 
 SECRET_NAMES = """hf_token HF_TOKEN hfToken token use_auth_token hub_token tokenizer.token wandb.api_key OPENAI_API_KEY
 APIKey aws_secret_access_key client-secret db.password PGPASSWORD private_key headers.Authorization api_key_2
-slack_bot_token image_tokenizer.hf_token special_tokens.token GITHUBTOKEN HF_TOKEN_WRITE kaggle_key"""
+slack_bot_token image_tokenizer.hf_token special_tokens.token GITHUBTOKEN HF_TOKEN_WRITE kaggle_key
+data.storage_options.key"""
 PLAIN_NAMES = """eos_token tokenizer.pad_token padToken max_tokens max_new_tokens tokenizer eos_token_id token_file
 decoder_start_token special_tokens cost_per_token sort_key key forward_pass password_file secretary"""
 
@@ -39,7 +41,7 @@ def test_other_parameters_are_kept(caplog):
         "url": "http://host:80/a@b?x=1",
         "bounds": [math.nan],
         "clip": math.nan,
-        "text": "eos_token='x' token=None",
+        "text": "eos_token='x' token=None sig=0.5",
     }
     assert json.dumps(validate_params(params)) == json.dumps(params)
     assert not caplog.messages
@@ -58,6 +60,9 @@ def test_other_parameters_are_kept(caplog):
         {"overrides": ["+db.password=a hunter2"]},
         {"database": "postgresql://me:a@hunter2@host/db"},
         {"data": "https://host/file?a=1&access_token=hunter2"},
+        {"sas": "https://account.blob.core.windows.net/file?sv=1&sig=hunter2&se=2"},
+        {"presigned": "https://bucket/file?X-Amz-Expires=60&X-Amz-Signature=hunter2"},
+        {"connection_string": "BlobEndpoint=https://host;SharedAccessSignature=sig=hunter2"},
         {"json": '{"hub": {"token": "hunter2"}}'},
         {"client": Client()},
         {"header": "Authorization: Bearer " + "hunter2" * 5},
@@ -105,3 +110,15 @@ def test_the_exceptions_cover_no_secret():
     params = {"password": 1234, "secret": 0.5, "db_secret": 1234, "admin_password": 1, "vendor_token": "cls"}
     params |= {"n_secrets": "hunter2", "beta_secret": 83749201, "instance_token": "hunter2" * 4, "casino_token": "a"}
     assert set(validate_params(params).values()) == {"REDACTED"}
+
+
+def test_the_secrets_in_storage_options_are_masked_in_errors(tmp_path):
+    options = {
+        "key": "first-hunter2",
+        "client_kwargs": {"aws_session_token": "second-hunter2", "region_name": "eu-central-1"},
+        "connection_string": "AccountName=a;AccountKey=third-hunter2",
+    }
+    endpoints = f"file:{tmp_path / 'store'}"
+    run = synod.start_run(endpoints=endpoints, storage_options=options)
+    run.finish(OSError("eu-central-1 refused first-hunter2, second-hunter2 and third-hunter2"))
+    assert run.execution.error == "OSError: eu-central-1 refused REDACTED, REDACTED and REDACTED"
