@@ -131,3 +131,27 @@ def test_three_replicas_with_files_on_s3(tmp_path, tmp_path_factory):
 def test_every_exported_name_of_synod_resolves():
     assert all(getattr(synod, name) is not None for name in synod.__all__)
     assert not hasattr(synod, "nothing")
+
+
+@pytest.mark.skipif(sys.version_info < (3, 12), reason="needs sys.monitoring")
+def test_the_exit_status_decides_how_a_run_without_a_block_ends(laptop):
+    programs = {
+        "sys.exit(start() or 3)": "FAILED",
+        "start(); raise SystemExit('no data')": "FAILED",
+        "start(); sys.exit(0)": "COMPLETE",
+        "start()\nwith contextlib.suppress(SystemExit): (lambda: sys.exit(2))()": "COMPLETE",
+        "start(); _thread.start_new_thread(leave, ())\nwhile not left or _thread._count() > left[0]: pass": "COMPLETE",
+    }
+    prelude = """
+import _thread, contextlib
+left = []
+def start():
+    say(synod.start_run().id)
+def leave():
+    left.append(_thread._count() - 1)
+    sys.exit(1)
+"""
+    for program, state in programs.items():
+        run = int((training := laptop.start(prelude + program)).read_line())
+        training.wait()
+        assert laptop.md.get(run).state == state, program
