@@ -85,11 +85,14 @@ class TypeCatalog:
             index: the properties to index for `find`; for artifacts also ``uri`` and ``digest``. A new index on an
                 existing type is backfilled before this returns.
             metrics: the best direction of each metric, such as ``{"loss": "min", "acc": "max"}``. It may be changed.
+                Of the built-in type ``synod.run``, only this can be declared.
 
         Raises:
             TypeConflict: a property already has another type.
         """
-        if validate_name("a type's name", name).startswith(RESERVED):
+        if (name, kind) == (RUN_TYPE, "execution") and metrics and not (properties or index or description):
+            _, properties, description = _BUILT_IN[name]
+        elif validate_name("a type's name", name).startswith(RESERVED):
             raise InvalidValue(f"names of types that begin with {RESERVED!r} are reserved")
         best = as_dict(metrics, "metrics")
         for metric, each in best.items():

@@ -11,7 +11,7 @@ import msgspec
 
 from replica.metadata.arguments import as_text, as_tuple
 from replica.metadata.errors import FilterError, InvalidValue
-from replica.metadata.model import RESERVED, AnyObject, Context, MetricSummary, TypeDef
+from replica.metadata.model import RESERVED, RUN_TYPE, AnyObject, Context, MetricSummary, TypeDef
 from replica.metadata.objects.spellings import logged_text
 from replica.metadata.properties import INDEXABLE_ATTRIBUTES, is_nan
 from replica.metadata.query.filters import ATTRIBUTES, NAMESPACES, STATISTICS, TIMES, quote, unquote
@@ -266,7 +266,7 @@ def resolve_best(field: Field, types: Sequence[TypeDef], source: str, signs: tup
         return field._replace(part=known.pop() + suffix)
     metric = f"metrics.{quote(field.key)}"
     advice = f"use {signs[0]}{metric}.min{suffix} if lower is better, or {signs[1]}{metric}.max{suffix} if higher is"
-    if len(types) == 1 and not (typedef := types[0]).name.startswith(RESERVED):
+    if len(types) == 1 and ((typedef := types[0]).name == RUN_TYPE or not typedef.name.startswith(RESERVED)):
         call = f"define_type({typedef.name!r}, kind={typedef.kind!r}, metrics={{{field.key!r}: 'min'}})"
         advice += f"; or declare 'min' or 'max', as in {call}"
     problem = "differs between the types" if known else "is not declared"

@@ -5,7 +5,7 @@ import re
 import pytest
 
 from replica.client import connect_async
-from replica.metadata import AsyncMetadata, FilterError
+from replica.metadata import AsyncMetadata, FilterError, InvalidValue
 from replica.metadata.mlflow import MlflowError, MlflowStore
 from replica.metadata.query.filters import DEPTH_MAX
 
@@ -64,7 +64,6 @@ async def test_mlflow_answers_long_lists_and_refuses_the_rest(runs):
 async def test_the_advice_about_best_can_be_followed(runs, metric):
     with pytest.raises(FilterError) as raised:
         await names(runs, order_by=f"metrics.{metric}.best")
-    assert "define_type" not in str(raised.value)  # it refuses built-in types
     lowest, highest = re.findall(r"(\S+) if (?:lower|higher)", str(raised.value))
     assert await names(runs, order_by=lowest) == await names(runs, order_by=highest) == ["r1", "r2", "r3"]
     with pytest.raises(FilterError) as raised:
@@ -79,3 +78,19 @@ async def test_a_type_of_the_user_is_advised_to_declare_the_direction(runs):
         await runs.find("Train", order_by="metrics.m.best")
     await runs.define_type("Train", kind="execution", metrics={"m": "min"})
     assert not (await runs.find("Train", order_by="metrics.m.best")).items
+
+
+async def test_the_direction_can_be_declared_for_the_runs_of_start_run(md):
+    await md.define_type("synod.run", kind="execution", metrics={"loss": "min"})
+    for name, values in {"a": [1, 9], "b": [5, 5]}.items():
+        async with md.execution("synod.run", name=name, properties={"host": "node"}) as run:
+            for step, value in enumerate(values):
+                await run.log(step, {"loss": value, "acc": value})
+    with pytest.raises(FilterError, match=re.escape("define_type('synod.run', kind='execution', metrics={'acc':")):
+        await md.find("synod.run", order_by="metrics.acc.best")
+    await md.define_type("synod.run", kind="execution", metrics={"acc": "max"})
+    for condition in ("metrics.loss.best = 1", "metrics.acc.best = 9"):
+        assert [run.name for run in await md.find("synod.run", condition)] == ["a"]
+    for more in ({"properties": {"a": int}}, {"index": ["host"]}, {"description": "mine"}, {"kind": "artifact"}):
+        with pytest.raises(InvalidValue, match="reserved"):
+            await md.define_type("synod.run", **{"kind": "execution", "metrics": {"acc": "min"}} | more)
