@@ -72,7 +72,8 @@ class TrainerRun:
 
     def live_run(self) -> SyncRun:
         """Return the run, and start or reopen it if need be. No points are removed, unless the options name a step."""
-        if self._run is None:
+        if self._run is None or self._run._started.ended:
+            self.finish()
             # A spawned process cannot know whether an earlier one has completed the run.
             is_spawned = multiprocessing.parent_process() is not None and not self._is_adopted
             self._run = self._start(self.options.pop("step", None), reopen=is_spawned)
@@ -92,6 +93,8 @@ class TrainerRun:
                 self.identity, self._is_adopted = {"key": saved["key"], "experiment": experiment}, True
         if self.identity != before:
             self.finish()
+            if self._last_run is not None:
+                self._last_run._reopen = None
             self._last_run, self._logged = None, {}
 
     def begin_training(self, step: int, logged: Mapping[str, Any] | None = None) -> None:
@@ -115,6 +118,14 @@ class TrainerRun:
         self._trainings += 1
 
     def _start(self, step: int | None, *, reopen: bool = False, **overrides: Any) -> SyncRun:
+        """Start an attempt. All those of one run share a `SyncRun`, which reopens the run if it is logged to."""
+        run, last = self._start_attempt(step, reopen, overrides), self._last_run
+        if last is not None:
+            run = last._continue_as(run)
+        run._reopen = self.live_run
+        return run
+
+    def _start_attempt(self, step: int | None, reopen: bool, overrides: dict[str, Any]) -> SyncRun:
         options: dict[str, Any] = self.options | overrides | {"rank": self.rank, "step": step}
         is_adopted, self._is_adopted = self._is_adopted, False
         is_own = self._last_run is not None or not (self._own_key or is_adopted)

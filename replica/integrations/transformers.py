@@ -25,7 +25,8 @@ class SynodCallback(TrainerCallback):  # type: ignore[misc]
 
     Rank 0 logs the training arguments, the configurations as ``model.*`` and ``peft.*``, and the metrics under the
     trainer's names. Another rank adds its traceback if it fails. The run ends with each ``train``, ``evaluate`` or
-    ``predict``, and a later one reopens it. Another ``train`` from step 0, such as the next trial, starts a new run.
+    ``predict``, and a later one reopens it. So does logging to `run`, until `SyncRun.finish` or the end of the process.
+    Another ``train`` from step 0, such as the next trial, starts a new run.
     The trainer does not report exceptions: one that the program catches ends the run only with `SyncRun.finish`.
 
     ``train(resume_from_checkpoint=...)`` continues the run with ``key``, or else the run that wrote the checkpoint, and

@@ -40,7 +40,7 @@ def _storing(
 
     @functools.wraps(method)
     def call(self: SyncRun, /, *args: P.args, **kwargs: P.kwargs) -> Artifact | None:
-        return self._published(store(self._started._recorder, *args, **kwargs))
+        return self._published(store(self._for_logging._recorder, *args, **kwargs))
 
     return call
 
@@ -66,12 +66,25 @@ class SyncRun:
         self._make = make
         self._on_end = on_end
         self._run = run
+        self._reopen: Callable[[], object] | None = None
+        """Called before logging to the ended run, by a framework's logger, which then calls `_continue_as`."""
 
     @property
     def _started(self) -> Run:
         if self._run is None:
             raise WrongState("the run has not started; use it in a with block")
         return self._run
+
+    @property
+    def _for_logging(self) -> Run:
+        if self._reopen is not None and self._started.ended:
+            self._reopen()
+        return self._run or self._started
+
+    def _continue_as(self, attempt: SyncRun) -> Self:
+        """Stand for a later attempt of the same run, so that references to this object stay usable."""
+        self._metadata, self._run, self._on_end = attempt._metadata, attempt._run, attempt._on_end
+        return self
 
     def _owning_if_alone(self) -> Run:
         """Return the run for a call that a rank cannot make while it waits for rank 0, and that ends the wait."""
@@ -99,22 +112,22 @@ class SyncRun:
     def log(self, step: Any = None, values: Any = None, /, **named: Any) -> None:  # type: ignore[misc]
         # The usual forms are tested first: each saves four calls in the training loop.
         if type(step) is int and not named:
-            self._started.record_points(step, values)
+            self._for_logging.record_points(step, values)
         elif type(step) is dict and values is None and [*named] in ([], ["step"]):
-            self._started._record(step, named["step"] if named else None, media=True)
+            self._for_logging._record(step, named["step"] if named else None, media=True)
         else:
-            self._started._log(step, values, named)
+            self._for_logging._log(step, values, named)
 
     log.__doc__ = Run.log.__doc__
 
     def log_metrics(self, metrics: Mapping[str, Any], step: int | None = None) -> None:
-        self._started._record(metrics, step, media=False)
+        self._for_logging._record(metrics, step, media=False)
 
     log_metrics.__doc__ = Run.log_metrics.__doc__
 
-    log_params = delegate("_started", Run.log_params)
-    set_tags = delegate("_started", Run.set_tags)
-    log_input = delegate("_started", Run.log_input)
+    log_params = delegate("_for_logging", Run.log_params)
+    set_tags = delegate("_for_logging", Run.set_tags)
+    log_input = delegate("_for_logging", Run.log_input)
 
     log_artifact = _storing(Run.log_artifact, Recorder.store_artifact)
     log_model = _storing(Run.log_model, Recorder.store_model)

@@ -1,0 +1,74 @@
+"""The run behind a framework's logger, driven as the frameworks drive it."""
+
+import gc
+import weakref
+
+import numpy as np
+import pytest
+
+import synod
+from replica.integrations.trainer_run import TrainerRun
+from replica.metadata import WrongState
+from replica.metadata.tracking import recorder
+from tests.unit.metadata.tracking.test_requeue import PREEMPTED, job, local_store  # noqa: F401 - fixtures
+
+# ruff: noqa: F811
+
+
+@pytest.fixture
+def new_tracker(job):
+    def create(**options):
+        trackers.append(TrainerRun(None, None, {"key": 17, "endpoints": job.store.url, "prefix": job.prefix} | options))
+        return trackers[-1]
+
+    trackers = []
+    yield create
+    for tracker in trackers:
+        tracker.finish()
+
+
+def train(tracker, error=None, first=0):
+    tracker.select(None, resumes=first > 0)
+    tracker.begin_training(first)
+    for step in range(first, 3):
+        tracker.log_metrics({"loss": 1.0}, step)
+    if error is None:
+        tracker.end_training()
+    tracker.finish(error)
+    return tracker
+
+
+def evaluate(tracker):
+    tracker.log_metrics({"accuracy": 0.5}, 0)
+    tracker.end_evaluation()
+
+
+def test_logging_after_the_training_reopens_the_run(job, new_tracker, tmp_path):
+    tracker = new_tracker()
+    run = tracker.run
+    train(tracker)
+    (path := tmp_path / "weights").write_text("1")
+    for log in (
+        lambda: run.log({"test": 1.0}),
+        lambda: run.log(4, {"test": 2.0}),
+        lambda: run.log_metrics({"test": 3.0}),
+        lambda: run.log_params({"threshold": 0.5}),
+        lambda: run.set_tags({"reviewed": "yes"}),
+        lambda: run.log_artifact(b"report", "report.txt"),
+        lambda: run.log_model(path, "net"),
+        lambda: run.log_input("net"),
+    ):
+        assert (tracker.run.id, job.run.state) == (job.run.id, "COMPLETE")
+        log()
+        assert job.run.state == "RUNNING"
+        run.finish()
+    assert [(point.step, point.value) for point in job.md.metric(job.run, "test")] == [(3, 1), (4, 2), (5, 3)]
+    assert (job.values(), job.md.params(job.run)) == ([1, 1, 1], {"threshold": 0.5})
+    assert synod.download(run, "report.txt").read_text() == "report"
+
+
+def test_the_run_of_an_earlier_fold_takes_nothing_more(new_tracker):
+    first = (tracker := train(new_tracker())).run
+    assert train(tracker).run.id != first.id
+    with pytest.raises(WrongState):
+        first.log({"test": 1.0})
