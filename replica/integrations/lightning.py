@@ -183,12 +183,16 @@ class _Hooks(pl.Callback):  # type: ignore[misc]
 
     def end(self, error: BaseException | None) -> None:
         tracker, has_trained = self.tracker(), self._is_fitting and not self._is_waiting
+        has_evaluated = self.is_running and not self._is_fitting
         self.store_checkpoint()
         if error is None and self._is_waiting and self._trainer.ckpt_path and not tracker.rank:
             tracker.live_run()  # the job was killed between its last checkpoint and its end
+            has_trained = True
         self.is_running = self._is_fitting = self._is_waiting = False
         self._early_params, self._early_metrics = [], []
-        if error is None:
+        if error is None and has_evaluated:
+            tracker.end_evaluation()
+        elif error is None:
             if has_trained:
                 tracker.end_training()
             tracker.finish()

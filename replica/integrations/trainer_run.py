@@ -15,9 +15,13 @@ from typing import Any, Final
 
 from replica.metadata import InvalidValue, RunLost, SyncRun, WrongState
 from replica.metadata.fluent import start_run
+from replica.metadata.lifecycle.records import End
+from replica.metadata.model import CANCELED, FAILED
 from replica.metadata.space.deleter import validate_retention
+from replica.metadata.tracking.failures import Failure
 from replica.metadata.tracking.files import validate_artifact_name
 from replica.metadata.tracking.launch import validate_label
+from replica.metadata.tracking.owner import Owner
 from replica.metadata.tracking.settings import logger
 
 CHECKPOINT_ENTRY: Final = "synod"
@@ -25,6 +29,8 @@ CHECKPOINT_ENTRY: Final = "synod"
 
 FAILURE_TIMEOUT_S: Final = 5.0
 """How long a rank that joins only to report its failure waits for the store at its end."""
+
+UNFINISHED: Final = "the training has not finished"
 
 
 class TrainerRun:
@@ -57,6 +63,8 @@ class TrainerRun:
         """The identity is that of a checkpoint, and this process has not started that run yet."""
         self._creator_pid = 0
         """The process that found the run without steps, so that they are all its own."""
+        self._found_unfinished = False
+        """The key named a run that an earlier job has trained and has not completed."""
         self._step = 0
         self._logged: dict[str, Any] = {}
         """The values at `_step`."""
@@ -79,6 +87,8 @@ class TrainerRun:
             self._run = self._start(self.options.pop("step", None), reopen=is_spawned)
             if (started := self._run._started)._next_step == 0 and not started._relative_steps:
                 self._creator_pid = os.getpid()
+            elif self._own_key and self._last_run is None and not (is_spawned or self.options.get("reopen")):
+                self._found_unfinished = started._next_step > 1  # an evaluation alone logs at step 0
         return self._run
 
     def select(self, saved: object, *, resumes: bool) -> None:
@@ -100,12 +110,18 @@ class TrainerRun:
     def begin_training(self, step: int, logged: Mapping[str, Any] | None = None) -> None:
         """Start rank 0's attempt, which repeats the steps from ``step`` on. ``logged`` is the step before it."""
         is_first, self._has_begun = not self._has_begun, True
+        self._found_unfinished = False
         if self.rank:
             return
         is_new = self._own_key is None or (is_first and self._creator_pid == os.getpid())
         if not step and is_new and not self._is_adopted:
             self.live_run()  # there is no earlier attempt, so what was logged before the training stays
-            return
+        else:
+            self._restart(step, logged, is_first=is_first)
+        if owner := _owner(self._run):
+            owner.unfinished = Failure(End(FAILED, UNFINISHED))
+
+    def _restart(self, step: int, logged: Mapping[str, Any] | None, *, is_first: bool) -> None:
         baseline = self._logged if is_first and step == self._step == 0 else {}  # an evaluation before the training
         self.finish(asyncio.CancelledError("the training restarts the run at its own step"))
         self._run = self._start(self.options.pop("step", step))
@@ -116,11 +132,22 @@ class TrainerRun:
     def end_training(self) -> None:
         """Note that a training has finished, so that the next one from step 0 gets another run."""
         self._trainings += 1
+        self._found_unfinished = False
+        if owner := _owner(self._run):
+            owner.unfinished = None
+
+    def end_evaluation(self) -> None:
+        """End the run after an evaluation. One whose training has not finished stays resumable."""
+        if self._found_unfinished and (owner := _owner(self._run)):
+            owner.unfinished = Failure(End(CANCELED, UNFINISHED))
+        self.finish()
 
     def _start(self, step: int | None, *, reopen: bool = False, **overrides: Any) -> SyncRun:
         """Start an attempt. All those of one run share a `SyncRun`, which reopens the run if it is logged to."""
         run, last = self._start_attempt(step, reopen, overrides), self._last_run
         if last is not None:
+            if (before := _owner(last)) and (owner := _owner(run)):
+                owner.unfinished = before.unfinished
             run = last._continue_as(run)
         run._reopen = self.live_run
         return run
@@ -184,6 +211,10 @@ class TrainerRun:
         if (run := self._run) is not None:
             self._run, self._last_run = None, run
             run.finish(error)
+
+
+def _owner(run: SyncRun | None) -> Owner | None:
+    return run._started._owner if run is not None and run.is_owner else None
 
 
 def _repeats(before: object, value: object) -> bool:

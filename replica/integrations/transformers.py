@@ -27,7 +27,8 @@ class SynodCallback(TrainerCallback):  # type: ignore[misc]
     trainer's names. Another rank adds its traceback if it fails. The run ends with each ``train``, ``evaluate`` or
     ``predict``, and a later one reopens it. So does logging to `run`, until `SyncRun.finish` or the end of the process.
     Another ``train`` from step 0, such as the next trial, starts a new run.
-    The trainer does not report exceptions: one that the program catches ends the run only with `SyncRun.finish`.
+    The trainer does not report exceptions: after one that the program catches, the run becomes ``FAILED`` at
+    `SyncRun.finish` or at the end of the process.
 
     ``train(resume_from_checkpoint=...)`` continues the run with ``key``, or else the run that wrote the checkpoint, and
     removes the points of the steps that it repeats. If the checkpoint's run is complete or in another experiment, a new
@@ -115,9 +116,9 @@ class SynodCallback(TrainerCallback):  # type: ignore[misc]
             self._tracker.live_run()
 
     def on_evaluate(self, *_: Any, **__: Any) -> None:
-        """Complete the run after an evaluation outside a training."""
+        """End the run after an evaluation outside a training."""
         if not self._is_training:
-            self._tracker.finish()
+            self._tracker.end_evaluation()
 
     def on_predict(self, args: Any, state: Any, control: Any, metrics: Mapping[str, Any], **_: Any) -> None:
         """Log the metrics of a prediction, which the trainer does not log."""

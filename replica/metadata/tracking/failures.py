@@ -7,7 +7,7 @@ import concurrent.futures
 import sys
 import traceback
 from collections.abc import Callable
-from typing import Final
+from typing import Final, NamedTuple
 
 from replica.metadata.arguments import storable_text
 from replica.metadata.lifecycle.records import ERROR_CHARACTERS_MAX, End
@@ -16,6 +16,13 @@ from replica.metadata.model import CANCELED, COMPLETE, FAILED
 TERMINATED: Final = "terminated by SIGTERM"
 
 TRACEBACK_CHARACTERS_MAX: Final = 8000
+
+
+class Failure(NamedTuple):
+    """A result other than ``COMPLETE``. Unlike its exception, it keeps no frames and their tensors alive."""
+
+    end: End
+    traceback: str = ""
 
 
 def is_clean(error: BaseException | None) -> bool:

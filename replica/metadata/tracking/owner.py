@@ -21,7 +21,7 @@ from replica.metadata.errors import RunLost, WrongState
 from replica.metadata.lifecycle.records import Begin, End, Header
 from replica.metadata.model import COMPLETE, RUN_TYPE, Artifact, Execution, now_ms
 from replica.metadata.storage.artifact_root import RootAccess, RootLocator
-from replica.metadata.tracking.failures import end_for, is_clean
+from replica.metadata.tracking.failures import Failure, end_for, failure_traceback, is_clean
 from replica.metadata.tracking.file_queue import FileQueue
 from replica.metadata.tracking.files import UploadFailed
 from replica.metadata.tracking.flusher import ANSWER_TIMEOUT_S, RETRY_S, UPLOAD_EVERY_S, Flusher
@@ -65,6 +65,8 @@ class Owner:
         self.result = DeclaredResult(self.flusher, begin, self.live_recorder)
         self.pid = os.getpid()
         self.terminated = self.ended = self.pending = False
+        self.unfinished: Failure | None = None
+        """Set while the run's training has not finished: what an end without an error records, or the last error."""
         self._config, self._machine = config, machine
         self._timed = begin.type == RUN_TYPE
         # The uploader adds up the durations of attempts.
@@ -189,6 +191,7 @@ class Owner:
         """The half of `Run.complete` that writes the result to the spool."""
         self.live_recorder()
         self.end(self.result.completion())
+        self.unfinished = None
 
     def record_end(self, error: BaseException | None) -> str | None:
         """The half of `Run.finish` that writes the result to the spool. Returns the state, or None if it wrote none."""
@@ -197,7 +200,10 @@ class Owner:
         if error is not None and raised_by_handler(error.__traceback__):
             self.on_sigterm()
         end = end_for(error, terminated=self.terminated, mask=self.recorder.mask)
-        self.recorder.note_failure(error)
+        traceback = failure_traceback(error, self.recorder.mask)
+        if self.unfinished is not None:
+            end, traceback = self.unfinished = self.unfinished if end.state == COMPLETE else Failure(end, traceback)
+        self.recorder.note_failure(traceback)
         if end.state == COMPLETE:
             self.record_completion()
         elif self.terminated and self.result.outputs.items:

@@ -32,7 +32,6 @@ from replica.metadata.properties import validate_custom
 from replica.metadata.space.deleter import validate_retention
 from replica.metadata.storage.addresses import artifact_location
 from replica.metadata.storage.artifact_root import RootAccess, named_target
-from replica.metadata.tracking.failures import failure_traceback
 from replica.metadata.tracking.file_copies import FileCopies
 from replica.metadata.tracking.file_queue import FileQueue
 from replica.metadata.tracking.files import (
@@ -238,9 +237,9 @@ class Recorder:
         secrets = [options.token, options.password, *find_secrets("storage_options", self.config.storage_options)]
         return TextMask(os.environ, secrets) if self.config.mask_secrets else str
 
-    def note_failure(self, error: BaseException | None) -> None:
-        """Tag the run with the traceback of the exception that ends this process's part, if that is a failure."""
-        if error is not None and (text := failure_traceback(error, self.mask)):
+    def note_failure(self, text: str) -> None:
+        """Tag the run with the traceback, if any, of the failure that ends this process's part."""
+        if text:
             rank = self.header.attempt.launch.rank if self.header.attempt else 0
             if rank and self.log.reader.kind == "worker":
                 self.set_tags({TRACEBACK_TAGS[1 + (rank - 1) % (len(TRACEBACK_TAGS) - 1)]: f"Rank {rank}: {text}"})

@@ -27,7 +27,7 @@ from replica.metadata.backend import Backend
 from replica.metadata.errors import RunLost
 from replica.metadata.lifecycle.records import Header
 from replica.metadata.model import RUNNING, Artifact, Execution
-from replica.metadata.tracking.failures import end_for
+from replica.metadata.tracking.failures import end_for, failure_traceback
 from replica.metadata.tracking.files import UploadFailed
 from replica.metadata.tracking.flusher import UPLOAD_EVERY_S, Flusher
 from replica.metadata.tracking.handover import upload_own_attempts
@@ -260,7 +260,7 @@ class Participant:
             if not (header := worker.recorder.header).id and header.attempt is not None:
                 end = end_for(error, terminated=worker.terminated, mask=worker.recorder.mask)
                 worker.recorder.identify(replace(header, attempt=replace(header.attempt, end=end)))
-            worker.recorder.note_failure(error)
+            worker.recorder.note_failure(failure_traceback(error, worker.recorder.mask))
             worker.release()
             self._handle, self.pending = self._handle._replace(header=worker.recorder.header), worker.pending
         return True

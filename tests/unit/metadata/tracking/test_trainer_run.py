@@ -72,3 +72,43 @@ def test_the_run_of_an_earlier_fold_takes_nothing_more(new_tracker):
     assert train(tracker).run.id != first.id
     with pytest.raises(WrongState):
         first.log({"test": 1.0})
+
+
+def test_only_a_training_completes_a_run_whose_training_has_failed(job, new_tracker):
+    class OutOfMemory(Exception):
+        pass
+
+    error = weakref.ref(raised := OutOfMemory("no memory"))
+    tracker = train(new_tracker(), raised)
+    del raised
+    gc.collect()
+    assert error() is None  # its frames would hold the model's tensors
+    evaluate(tracker)
+    tracker.run.log_artifact(b"batch", "batch.txt")
+    tracker.run.finish()
+    assert (job.run.state, job.run.error) == ("FAILED", "OutOfMemory: no memory")
+    assert "OutOfMemory" in job.md.tags(job.run)["synod.traceback"]
+    train(tracker, first=2)
+    assert job.run.state == "COMPLETE"
+
+
+def test_a_training_that_never_reports_its_end_has_failed(job, new_tracker):
+    (tracker := new_tracker()).begin_training(0)
+    tracker.run.finish()  # as the end of the process does
+    assert job.run.state == "FAILED"
+
+
+def test_an_evaluation_by_another_job_leaves_the_run_resumable(job, new_tracker):
+    train(new_tracker(), PREEMPTED)
+    evaluate(new_tracker())
+    assert job.run.state == "CANCELED"
+    train(new_tracker(), first=2)
+    evaluate(new_tracker(reopen=True))
+    assert (job.run.state, job.values()) == ("COMPLETE", [1, 1, 1])
+
+
+def test_an_evaluation_that_is_repeated_after_its_failure_completes_the_run(job, new_tracker):
+    (failed := new_tracker()).log_metrics({"accuracy": 0.5}, 0)
+    failed.fail(PREEMPTED)
+    evaluate(new_tracker())
+    assert job.run.state == "COMPLETE"
