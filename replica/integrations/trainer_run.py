@@ -22,6 +22,7 @@ from replica.metadata.tracking.failures import Failure
 from replica.metadata.tracking.files import validate_artifact_name
 from replica.metadata.tracking.launch import validate_label
 from replica.metadata.tracking.owner import Owner
+from replica.metadata.tracking.recorder import Replay
 from replica.metadata.tracking.settings import logger
 
 CHECKPOINT_ENTRY: Final = "synod"
@@ -65,6 +66,8 @@ class TrainerRun:
         """The process that found the run without steps, so that they are all its own."""
         self._found_unfinished = False
         """The key named a run that an earlier job has trained and has not completed."""
+        self._replay = Replay() if self._own_key else None
+        """What is logged before the first training."""
         self._step = 0
         self._logged: dict[str, Any] = {}
         """The values at `_step`."""
@@ -110,24 +113,24 @@ class TrainerRun:
     def begin_training(self, step: int, logged: Mapping[str, Any] | None = None) -> None:
         """Start rank 0's attempt, which repeats the steps from ``step`` on. ``logged`` is the step before it."""
         is_first, self._has_begun = not self._has_begun, True
-        self._found_unfinished = False
+        replay, self._replay, self._found_unfinished = self._replay, None, False
         if self.rank:
             return
         is_new = self._own_key is None or (is_first and self._creator_pid == os.getpid())
         if not step and is_new and not self._is_adopted:
             self.live_run()  # there is no earlier attempt, so what was logged before the training stays
         else:
-            self._restart(step, logged, is_first=is_first)
+            self._restart(step, logged, None if step else replay)
         if owner := _owner(self._run):
-            owner.unfinished = Failure(End(FAILED, UNFINISHED))
+            owner.unfinished, owner.recorder.replay = Failure(End(FAILED, UNFINISHED)), None
 
-    def _restart(self, step: int, logged: Mapping[str, Any] | None, *, is_first: bool) -> None:
-        baseline = self._logged if is_first and step == self._step == 0 else {}  # an evaluation before the training
+    def _restart(self, step: int, logged: Mapping[str, Any] | None, replay: Replay | None) -> None:
         self.finish(asyncio.CancelledError("the training restarts the run at its own step"))
-        self._run = self._start(self.options.pop("step", step))
-        self._step, self._logged = step - 1, dict(logged or {})
-        if baseline:
-            self.log_metrics(baseline, 0)
+        self._run = self._start(first := self.options.pop("step", step))
+        if replay is not None and first == 0:
+            self._run._started._recorder.repeat(replay)
+        else:
+            self._step, self._logged = step - 1, dict(logged or {})
 
     def end_training(self) -> None:
         """Note that a training has finished, so that the next one from step 0 gets another run."""
@@ -149,6 +152,8 @@ class TrainerRun:
             if (before := _owner(last)) and (owner := _owner(run)):
                 owner.unfinished = before.unfinished
             run = last._continue_as(run)
+        if owner := _owner(run):
+            owner.recorder.replay = self._replay
         run._reopen = self.live_run
         return run
 

@@ -53,6 +53,9 @@ NAMES_CACHED_MAX: Final = 100_000
 PROBLEMS_SHOWN: Final = 5
 NOTES_MAX: Final = 1000
 TAGS_PER_RECORD: Final = TAGS_MAX // 2
+REPLAY_BYTES_MAX: Final = 32 << 20
+POINT_BYTES: Final = 300
+"""About what a point takes in memory."""
 
 SIGNAL_TAG: Final = "synod.signal"
 DROPPED_TAG: Final = "synod.dropped_points"
@@ -93,6 +96,22 @@ def _mask_secrets(params: dict[str, Any]) -> dict[str, Any]:
     return masked
 
 
+class Replay:
+    """Copies of points and media, for an attempt that starts at step 0 and so removes them."""
+
+    def __init__(self) -> None:
+        self.records: list[tuple[Points | LoggedFile, bytes]] = []
+        self.is_complete = True
+        self._size = 0
+
+    def add(self, record: Points | LoggedFile, content: bytes = b"") -> None:
+        """Keep a record, unless the copies have reached their limit."""
+        self._size += POINT_BYTES * len(record.values) if isinstance(record, Points) else len(content)
+        self.is_complete = self._size <= REPLAY_BYTES_MAX
+        if self.is_complete:
+            self.records.append((record, content))
+
+
 class Recorder:
     """Writes the records of one process. Thread-safe."""
 
@@ -108,6 +127,8 @@ class Recorder:
         """The run's result is in the log, or the log is closed: later records would not be uploaded."""
         self.logged_params: dict[str, Any] = {}
         """Kept for a restored store that lacks them, since the log's first segments may be gone by then."""
+        self.replay: Replay | None = None
+        """Receives the points and media too."""
         self._metric_names: set[str] = set()
         self._warned: set[str] = set()
         self._notes: list[LoggedFile] = []
@@ -149,8 +170,24 @@ class Recorder:
             else:
                 self._add_values(checked, name, value, (step, relative) if media else None, skip_invalid=skip_invalid)
         if checked:
-            self.log.append(Points(step, time.time_ns() // 1_000_000, checked, relative))
+            self.log.append(record := Points(step, time.time_ns() // 1_000_000, checked, relative))
+            if self.replay is not None:
+                self.replay.add(record)
         return step
+
+    def repeat(self, replay: Replay) -> None:
+        """Log the copies again, in an attempt that starts at step 0."""
+        if not replay.is_complete:
+            logger.warning("too much was logged before the training, so only its first part stays")
+        for record, content in replay.records:
+            if isinstance(record, Points):
+                self.log.append(msgspec.structs.replace(record, relative=False))
+                continue
+            try:
+                external_id = f"f-{uuid.uuid4().hex}"
+                self.files.add_media(msgspec.structs.replace(record, external_id=external_id, relative=False), content)
+            except UploadFailed as error:
+                self.warn_once("replay", f"{error}. Media that were logged before the training are left out.")
 
     def _add_values(
         self,
@@ -196,6 +233,8 @@ class Recorder:
                     path, f"f-{uuid.uuid4().hex}", location=self.config.location, step=step, relative=relative
                 )
                 self.files.add_media(record, content)
+                if self.replay is not None:
+                    self.replay.add(record, content)
         except Exception as error:  # noqa: BLE001 - the value's library may raise anything, which must not end a training
             reason = getattr(error, "reason", error)
             self.warn_once(f"skipped {key!r}", f"{key!r} cannot be logged: {reason}; such values are left out")

@@ -43,6 +43,28 @@ def evaluate(tracker):
     tracker.end_evaluation()
 
 
+@pytest.mark.parametrize("situation", ["first", "offline", "requeued"])
+def test_what_was_logged_before_the_first_step_stays(job, new_tracker, situation):
+    if situation == "requeued":
+        train(new_tracker(), PREEMPTED)
+    tracker = new_tracker(offline=situation == "offline")
+    tracker.run.log({"rows": 5.0, "sample": np.zeros((2, 2))}, step=0)
+    tracker.run.log({"rows": 6.0})
+    evaluate(tracker)
+    train(tracker)
+    assert not job.sync()
+    assert (job.values("rows"), job.values("accuracy"), job.values()) == ([5, 6], [0.5], [1, 1, 1])
+    assert len(job.md.files(job.run)) == 1
+
+
+def test_too_much_before_the_first_step_is_reported(new_tracker, monkeypatch, caplog):
+    monkeypatch.setattr(recorder, "REPLAY_BYTES_MAX", 0)
+    tracker = new_tracker(offline=True)
+    tracker.run.log({"rows": 5.0})
+    train(tracker)
+    assert "before the training" in caplog.text
+
+
 def test_logging_after_the_training_reopens_the_run(job, new_tracker, tmp_path):
     tracker = new_tracker()
     run = tracker.run
