@@ -142,8 +142,9 @@ class _Hooks(pl.Callback):  # type: ignore[misc]
         self.store_checkpoint()
 
     def _is_logging(self) -> bool:
-        """Return False while a tuner has replaced the loggers."""
-        return self._logger in self._trainer.loggers
+        """Return False while a tuner has replaced the loggers, and throughout a fit that only serves a ``Tuner``."""
+        only_tunes = any(getattr(callback, "_early_exit", False) for callback in self._trainer.callbacks)
+        return self._logger in self._trainer.loggers and not only_tunes
 
     def _begin(self, step: int) -> None:
         self._is_waiting = False

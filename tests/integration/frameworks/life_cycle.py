@@ -15,6 +15,7 @@ assert not {"lightning", "transformers"} & sys.modules.keys()
 import lightning  # noqa: E402
 import transformers  # noqa: E402
 from lightning.pytorch.callbacks import LearningRateMonitor, ModelCheckpoint  # noqa: E402
+from lightning.pytorch.tuner import Tuner  # noqa: E402
 
 from synod.lightning import SynodLogger  # noqa: E402
 from synod.transformers import SynodCallback  # noqa: E402
@@ -104,6 +105,32 @@ def check_an_image_in_an_evaluation_after_the_fit():
     assert (state(logger.run), steps(logger.run), len(md.files(logger.run.id))) == ("COMPLETE", [*range(4)], 4)
 
 
+def check_a_tuner_before_a_fit_and_logging_after_it():
+    class Tunable(Regression):
+        lr = 0.1
+
+    tuned = trainer(logger := SynodLogger(key="tuned"), 1)
+    Tuner(tuned).lr_find(model := Tunable(), data, num_training=3, update_attr=False)
+    tuned.fit(model, data)
+    logger.run.log({"score": 1.0})
+    logger.run.finish()
+    run = logger.run
+    assert md.tags(run.id)["synod.key"] == "tuned"
+    assert (state(run), steps(run), steps(run, "score")) == ("COMPLETE", [*range(4)], [4])
+
+
+def check_evaluations_of_a_failed_fit():
+    with pytest.raises(ZeroDivisionError):
+        (failed := trainer(logger := SynodLogger(key="failed"))).fit(model := Regression(lambda: 1 / 0), data)
+    failed.validate(model, data, verbose=False)
+    assert state(run := logger.run) == "FAILED"
+    assert "in training_step" in synod.logs(run)
+    trainer(SynodLogger(key="failed")).validate(model, data, verbose=False)
+    assert state(run) == "CANCELED"
+    trainer(logger, 1).fit(Regression(), data, ckpt_path="last")  # no step is left
+    assert state(run) == "COMPLETE"
+
+
 def check_sigterm():
     with pytest.raises(SystemExit):
         trainer(logger := SynodLogger()).fit(Regression(lambda: os.kill(os.getpid(), signal.SIGTERM)), data)
@@ -133,6 +160,13 @@ def check_the_trainer_of_transformers():
     longer = transformers.Trainer(model, arguments, train_dataset=rows, callbacks=[SynodCallback(reopen=True)])
     longer.train(resume_from_checkpoint=True)
     assert (steps(run), steps(callback.run)) == ([1, 2], [1, 2, 3])
+    crashing = transformers.Trainer(
+        model, arguments, train_dataset=rows, callbacks=[callback := SynodCallback()], data_collator=lambda _: 1 / 0
+    )
+    with pytest.raises(ZeroDivisionError):
+        crashing.train()
+    callback.run.finish()
+    assert state(callback.run) == "FAILED"
 
 
 with pytest.raises(TypeError, match="experimnet"):
@@ -142,5 +176,7 @@ check_an_evaluation_before_a_fit_and_a_second_fit()
 check_a_resume_from_the_end_of_an_epoch(on_train_epoch_end=True)
 check_a_resume_from_the_end_of_an_epoch(on_train_epoch_end=False)
 check_an_image_in_an_evaluation_after_the_fit()
+check_a_tuner_before_a_fit_and_logging_after_it()
+check_evaluations_of_a_failed_fit()
 check_sigterm()
 check_the_trainer_of_transformers()
