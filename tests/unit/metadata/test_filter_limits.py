@@ -80,17 +80,17 @@ async def test_a_type_of_the_user_is_advised_to_declare_the_direction(runs):
     assert not (await runs.find("Train", order_by="metrics.m.best")).items
 
 
-async def test_the_direction_can_be_declared_for_the_runs_of_start_run(md):
-    await md.define_type("synod.run", kind="execution", metrics={"loss": "min"})
+def test_the_direction_can_be_declared_for_the_runs_of_start_run(md):
+    md.define_type("synod.run", kind="execution", metrics={"loss": "min"})
     for name, values in {"a": [1, 9], "b": [5, 5]}.items():
-        async with md.execution("synod.run", name=name, properties={"host": "node"}) as run:
+        with md.execution("synod.run", name=name, properties={"host": "node"}) as run:
             for step, value in enumerate(values):
-                await run.log(step, {"loss": value, "acc": value})
+                run.log(step, {"loss": value, "acc": value})
     with pytest.raises(FilterError, match=re.escape("define_type('synod.run', kind='execution', metrics={'acc':")):
-        await md.find("synod.run", order_by="metrics.acc.best")
-    await md.define_type("synod.run", kind="execution", metrics={"acc": "max"})
+        md.find("synod.run", order_by="metrics.acc.best")
+    md.define_type("synod.run", kind="execution", metrics={"acc": "max"})
     for condition in ("metrics.loss.best = 1", "metrics.acc.best = 9"):
-        assert [run.name for run in await md.find("synod.run", condition)] == ["a"]
+        assert [run.name for run in md.find("synod.run", condition)] == ["a"]
     for more in ({"properties": {"a": int}}, {"index": ["host"]}, {"description": "mine"}, {"kind": "artifact"}):
         with pytest.raises(InvalidValue, match="reserved"):
-            await md.define_type("synod.run", **{"kind": "execution", "metrics": {"acc": "min"}} | more)
+            md.define_type("synod.run", **{"kind": "execution", "metrics": {"acc": "min"}} | more)
