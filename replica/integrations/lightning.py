@@ -143,7 +143,8 @@ class _Hooks(pl.Callback):  # type: ignore[misc]
 
     def _is_logging(self) -> bool:
         """Return False while a tuner has replaced the loggers, and throughout a fit that only serves a ``Tuner``."""
-        only_tunes = any(getattr(callback, "_early_exit", False) for callback in self._trainer.callbacks)
+        finders = (pl.callbacks.LearningRateFinder, pl.callbacks.BatchSizeFinder)
+        only_tunes = any(isinstance(each, finders) and each._early_exit for each in self._trainer.callbacks)
         return self._logger in self._trainer.loggers and not only_tunes
 
     def _begin(self, step: int) -> None:
@@ -186,7 +187,7 @@ class _Hooks(pl.Callback):  # type: ignore[misc]
         tracker, has_trained = self.tracker(), self._is_fitting and not self._is_waiting
         has_evaluated = self.is_running and not self._is_fitting
         self.store_checkpoint()
-        if error is None and self._is_waiting and self._trainer.ckpt_path and not tracker.rank:
+        if error is None and self._is_waiting and self._trainer.ckpt_path and self._is_logging() and not tracker.rank:
             tracker.live_run()  # the job was killed between its last checkpoint and its end
             has_trained = True
         self.is_running = self._is_fitting = self._is_waiting = False
