@@ -24,7 +24,8 @@ class SynodLogger(pl.loggers.Logger):  # type: ignore[misc]
     """Tracks a Lightning training: ``Trainer(logger=SynodLogger(experiment="mnist"))``.
 
     Rank 0 logs the hyperparameters and metrics. Another rank adds its traceback if it fails. The run ends with each
-    ``fit``, ``validate`` or ``test``, and a later one reopens it. Another ``fit`` from step 0 starts a new run.
+    ``fit``, ``validate`` or ``test``, and a later one reopens it. So does logging to `run`, until `SyncRun.finish` or
+    the end of the process. Another ``fit`` from step 0 starts a new run.
 
     ``fit(ckpt_path=...)`` continues the run with ``key``, or else the run that wrote the checkpoint, and removes the
     points of the steps that it repeats. If the checkpoint's run is complete or in another experiment, a new run starts.
@@ -141,8 +142,10 @@ class _Hooks(pl.Callback):  # type: ignore[misc]
         self.store_checkpoint()
 
     def _is_logging(self) -> bool:
-        """Return False while a tuner has replaced the loggers."""
-        return self._logger in self._trainer.loggers
+        """Return False while a tuner has replaced the loggers, and throughout a fit that only serves a ``Tuner``."""
+        finders = (pl.callbacks.LearningRateFinder, pl.callbacks.BatchSizeFinder)
+        only_tunes = any(isinstance(each, finders) and each._early_exit for each in self._trainer.callbacks)
+        return self._logger in self._trainer.loggers and not only_tunes
 
     def _begin(self, step: int) -> None:
         self._is_waiting = False
@@ -182,12 +185,16 @@ class _Hooks(pl.Callback):  # type: ignore[misc]
 
     def end(self, error: BaseException | None) -> None:
         tracker, has_trained = self.tracker(), self._is_fitting and not self._is_waiting
+        has_evaluated = self.is_running and not self._is_fitting
         self.store_checkpoint()
-        if error is None and self._is_waiting and self._trainer.ckpt_path and not tracker.rank:
+        if error is None and self._is_waiting and self._trainer.ckpt_path and self._is_logging() and not tracker.rank:
             tracker.live_run()  # the job was killed between its last checkpoint and its end
+            has_trained = True
         self.is_running = self._is_fitting = self._is_waiting = False
         self._early_params, self._early_metrics = [], []
-        if error is None:
+        if error is None and has_evaluated:
+            tracker.end_evaluation()
+        elif error is None:
             if has_trained:
                 tracker.end_training()
             tracker.finish()

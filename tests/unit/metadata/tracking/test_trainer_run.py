@@ -1,0 +1,136 @@
+"""The run behind a framework's logger, driven as the frameworks drive it."""
+
+import gc
+import weakref
+
+import numpy as np
+import pytest
+
+import synod
+from replica.integrations.trainer_run import TrainerRun
+from replica.metadata import WrongState
+from replica.metadata.tracking import recorder
+from tests.unit.metadata.tracking.test_requeue import PREEMPTED, job, local_store  # noqa: F401 - fixtures
+
+# ruff: noqa: F811
+
+
+@pytest.fixture
+def new_tracker(job):
+    def create(**options):
+        trackers.append(TrainerRun(None, None, {"key": 17, "endpoints": job.store.url, "prefix": job.prefix} | options))
+        return trackers[-1]
+
+    trackers = []
+    yield create
+    for tracker in trackers:
+        tracker.finish()
+
+
+def train(tracker, error=None, first=0):
+    tracker.select(None, resumes=first > 0)
+    tracker.begin_training(first)
+    for step in range(first, 3):
+        tracker.log_metrics({"loss": 1.0}, step)
+    if error is None:
+        tracker.end_training()
+    tracker.finish(error)
+    return tracker
+
+
+def evaluate(tracker):
+    tracker.log_metrics({"accuracy": 0.5}, 0)
+    tracker.end_evaluation()
+
+
+@pytest.mark.parametrize("situation", ["first", "offline", "requeued"])
+def test_what_was_logged_before_the_first_step_stays(job, new_tracker, situation):
+    if situation == "requeued":
+        train(new_tracker(), PREEMPTED)
+    tracker = new_tracker(offline=situation == "offline")
+    tracker.run.log({"rows": 5.0, "sample": np.zeros((2, 2))}, step=0)
+    tracker.run.log({"rows": 6.0})
+    evaluate(tracker)
+    train(tracker)
+    assert not job.sync()
+    assert (job.values("rows"), job.values("accuracy"), job.values()) == ([5, 6], [0.5], [1, 1, 1])
+    assert len(job.md.files(job.run)) == 1
+
+
+def test_too_much_before_the_first_step_is_reported(new_tracker, monkeypatch, caplog):
+    monkeypatch.setattr(recorder, "REPLAY_BYTES_MAX", 0)
+    tracker = new_tracker(offline=True)
+    tracker.run.log({"rows": 5.0})
+    train(tracker)
+    assert "before the training" in caplog.text
+
+
+def test_logging_after_the_training_reopens_the_run(job, new_tracker, tmp_path):
+    tracker = new_tracker()
+    run = tracker.run
+    train(tracker)
+    (path := tmp_path / "weights").write_text("1")
+    for log in (
+        lambda: run.log({"test": 1.0}),
+        lambda: run.log(4, {"test": 2.0}),
+        lambda: run.log_metrics({"test": 3.0}),
+        lambda: run.log_params({"threshold": 0.5}),
+        lambda: run.set_tags({"reviewed": "yes"}),
+        lambda: run.log_artifact(b"report", "report.txt"),
+        lambda: run.log_model(path, "net"),
+        lambda: run.log_input("net"),
+    ):
+        assert (tracker.run.id, job.run.state) == (job.run.id, "COMPLETE")
+        log()
+        assert job.run.state == "RUNNING"
+        run.finish()
+    assert [(point.step, point.value) for point in job.md.metric(job.run, "test")] == [(3, 1), (4, 2), (5, 3)]
+    assert (job.values(), job.md.params(job.run)) == ([1, 1, 1], {"threshold": 0.5})
+    assert synod.download(run, "report.txt").read_text() == "report"
+
+
+def test_the_run_of_an_earlier_fold_takes_nothing_more(new_tracker):
+    first = (tracker := train(new_tracker())).run
+    assert train(tracker).run.id != first.id
+    with pytest.raises(WrongState):
+        first.log({"test": 1.0})
+
+
+def test_only_a_training_completes_a_run_whose_training_has_failed(job, new_tracker):
+    class OutOfMemory(Exception):
+        pass
+
+    error = weakref.ref(raised := OutOfMemory("no memory"))
+    tracker = train(new_tracker(), raised)
+    del raised
+    gc.collect()
+    assert error() is None  # its frames would hold the model's tensors
+    evaluate(tracker)
+    tracker.run.log_artifact(b"batch", "batch.txt")
+    tracker.run.finish()
+    assert (job.run.state, job.run.error) == ("FAILED", "OutOfMemory: no memory")
+    assert "OutOfMemory" in job.md.tags(job.run)["synod.traceback"]
+    train(tracker, first=2)
+    assert job.run.state == "COMPLETE"
+
+
+def test_a_training_that_never_reports_its_end_has_failed(job, new_tracker):
+    (tracker := new_tracker()).begin_training(0)
+    tracker.run.finish()  # as the end of the process does
+    assert job.run.state == "FAILED"
+
+
+def test_an_evaluation_by_another_job_leaves_the_run_resumable(job, new_tracker):
+    train(new_tracker(), PREEMPTED)
+    evaluate(new_tracker())
+    assert job.run.state == "CANCELED"
+    train(new_tracker(), first=2)
+    evaluate(new_tracker(reopen=True))
+    assert (job.run.state, job.values()) == ("COMPLETE", [1, 1, 1])
+
+
+def test_an_evaluation_that_is_repeated_after_its_failure_completes_the_run(job, new_tracker):
+    (failed := new_tracker()).log_metrics({"accuracy": 0.5}, 0)
+    failed.fail(PREEMPTED)
+    evaluate(new_tracker())
+    assert job.run.state == "COMPLETE"
