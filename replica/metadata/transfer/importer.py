@@ -10,7 +10,7 @@ from typing import Final, TypeVar
 from replica.client import Get, connect_async
 from replica.metadata.batching import batched
 from replica.metadata.errors import InvalidValue
-from replica.metadata.model import RESERVED
+from replica.metadata.model import RESERVED, RUN_TYPE
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.traces.store import TraceStore, open_traces
 from replica.metadata.transfer.edges import EdgeLoader
@@ -115,8 +115,14 @@ class Importer:
 
         used = None if self._scope is None else {record.type for record in planner.selected()}
         for typedef in source.types:
-            if not typedef.name.startswith(RESERVED) and (used is None or typedef.name in used):
+            if used is not None and typedef.name not in used:
+                continue
+            if not typedef.name.startswith(RESERVED):
                 await self._define_type(typedef)
+            elif (typedef.kind, typedef.name) == ("execution", RUN_TYPE) and typedef.metrics and not report.dry_run:
+                here = planner.types.get((typedef.kind, RUN_TYPE))
+                directions = typedef.metrics | ({} if here is None else here.metrics)
+                await metadata.define_type(RUN_TYPE, kind="execution", metrics=directions)
         objects = ObjectLoader(metadata, source, planner, report, relocate)
         points, promotions = PointLoader(metadata, plan, report), PromotionLoader(metadata, plan, report)
         for batch in batches(planner.selected(), BATCH_OBJECTS):

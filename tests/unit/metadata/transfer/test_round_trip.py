@@ -126,3 +126,13 @@ async def test_an_invalid_file_is_rejected_by_name(stores, tmp_path, content, wh
     path.write_bytes(content)
     with pytest.raises(TransferFileError, match=what):
         await import_records(stores[1], read_lines(path))
+
+
+async def test_the_directions_of_the_built_in_run_type_are_imported(stores):
+    source, target = stores
+    await source.define_type("synod.run", kind="execution", metrics={"loss": "min", "acc": "min"})
+    await target.define_type("synod.run", kind="execution", metrics={"acc": "max"})
+    await import_records(target, [record async for record in export(source)])
+    assert [each.metrics for each in await target.types() if each.name == "synod.run"] == [
+        {"loss": "min", "acc": "max"}
+    ]
