@@ -83,6 +83,9 @@ LATE_PROPERTY: Final = RESERVED + "late_attempt"
 LOGGED_PROPERTY: Final = RESERVED + "logged_time"
 """The custom property of a file that may be a shard of a checkpoint: when it was logged, in seconds since the epoch."""
 
+WRITER_PROPERTY: Final = RESERVED + "writer"
+"""The custom property of a directory that a rank has logged: ``ATTEMPT/RANK``."""
+
 MODEL_STAGE_TAG: Final = RESERVED + "stage"
 """The tag of a model version that is in staging or production."""
 

@@ -61,11 +61,10 @@ class FileTree:
         self._elsewhere = {layer.name for layer, path in self.logged if path is None and layer.uri}
         # A file in the directory needs a mount only to lie on top of another one.
         moved = {layer.name for layer, path in self.logged if path is not None and not self.is_in_place(layer, path)}
-        self._mounts = {
-            layer.name: (layer, path)
-            for layer, path in self.logged
-            if path is not None and moved and not moved.isdisjoint(enclosing_paths(layer.name))
-        }
+        self._mounts: dict[str, dict[Layer, str]] = {}
+        for layer, path in self.logged if moved else ():
+            if path is not None and not moved.isdisjoint(enclosing_paths(layer.name)):
+                self._mounts.setdefault(layer.name, {})[layer] = path
 
     @classmethod
     def of_artifact(cls, root: ArtifactRoot, artifact: Artifact) -> FileTree:
@@ -91,7 +90,8 @@ class FileTree:
 
     def locations(self) -> list[str]:
         """Return the paths in the root that the tree consists of."""
-        return [*(path for _, path in self._mounts.values()), *(() if self.directory is None else [self.directory])]
+        mounted = (path for mounts in self._mounts.values() for path in mounts.values())
+        return [*mounted, *(() if self.directory is None else [self.directory])]
 
     def without(self, locations: set[str]) -> FileTree:
         """Return a copy that treats some of its `locations` as outside the root."""
@@ -100,7 +100,11 @@ class FileTree:
         return tree
 
     def _leave_out(self, locations: set[str]) -> None:
-        self._mounts = {name: mount for name, mount in self._mounts.items() if mount[1] not in locations}
+        self._mounts = {
+            name: kept
+            for name, mounts in self._mounts.items()
+            if (kept := {layer: path for layer, path in mounts.items() if path not in locations})
+        }
         self.directory = None if self.directory in locations else self.directory
         self.outside = [*self.outside, *map(self.root.uri_of, sorted(locations))]
 
@@ -122,8 +126,8 @@ class FileTree:
         for order, candidate in self._candidates(path):
             yield from ((order, entry) for entry in self.root.entries(candidate))
         siblings: dict[str, list[tuple[Layer, str]]] = {}
-        for name, (layer, target) in self._mounts.items():
-            if name != path and is_within(name, path):
+        for name, mounts in self._mounts.items():
+            for layer, target in mounts.items() if name != path and is_within(name, path) else ():
                 child, nested, _ = relative_name(name, path).partition("/")
                 if nested:
                     yield layer.order, Entry(child, None)
@@ -147,7 +151,7 @@ class FileTree:
 
     def _candidates(self, path: str) -> list[tuple[tuple[int, int], str]]:
         """Return the paths in the root that may hold a path of the tree, with their orders, the latest first."""
-        mounts = [self._mounts[above] for above in enclosing_paths(path)[1:] if above in self._mounts]
+        mounts = [mount for above in enclosing_paths(path)[1:] for mount in self._mounts.get(above, {}).items()]
         found = [(layer.order, join(target, relative_name(path, layer.name))) for layer, target in mounts]
         if self.directory is not None and all(layer.uri.endswith("/") for layer, _ in mounts):
             found.append((LOWEST, join(self.directory, path)))

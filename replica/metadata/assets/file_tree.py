@@ -2,6 +2,7 @@
 
 Each logged file or directory is a *layer* at its name. Later layers lie on top of earlier ones: one replaces another of
 the same name, a directory merges with what was logged inside it, and a name is either a file or a directory.
+Directories of the same name merge too if different ranks of one attempt have logged them, because each may hold shards.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from replica.metadata.model import Artifact
+from replica.metadata.model import WRITER_PROPERTY, Artifact
 from replica.metadata.storage.file_paths import enclosing_paths
 
 if TYPE_CHECKING:
@@ -30,6 +31,9 @@ class Layer(NamedTuple):
     uri: str
     """Ends with a slash for a directory. Empty if it was purged."""
     id: int = 0
+    attempt: str = ""
+    rank: str = ""
+    """Both are empty unless this is a directory of a run with a key or with ranks."""
 
 
 class PlacedFile(NamedTuple):
@@ -43,7 +47,9 @@ class PlacedFile(NamedTuple):
 
 def to_layer(artifact: Artifact) -> Layer:
     """Return the layer of a run's file."""
-    return Layer(artifact.name or "", (artifact.create_time_ms, artifact.created), artifact.uri, artifact.id)
+    attempt, _, rank = str(artifact.custom.get(WRITER_PROPERTY, "")).partition("/")
+    order = artifact.create_time_ms, artifact.created
+    return Layer(artifact.name or "", order, artifact.uri, artifact.id, attempt, rank)
 
 
 def is_within(path: str, directory: str) -> bool:
@@ -63,15 +69,19 @@ def relative_name(path: str, directory: str) -> str:
 
 def visible_layers(layers: Iterable[Layer]) -> list[Layer]:
     """Return the layers that no later one hides, the latest first."""
-    names: set[str] = set()
+    attempts: dict[str, str] = {}
+    writers: set[tuple[str, str]] = set()
     files: set[str] = set()
     parents: set[str] = set()
     visible = []
     for layer in sorted(layers, key=lambda layer: layer.order, reverse=True):
         is_file, above = not layer.uri.endswith("/"), enclosing_paths(layer.name)[:-1]
-        if layer.name not in names and files.isdisjoint(above) and not (is_file and layer.name in parents):
+        is_latest = attempts.setdefault(layer.name, layer.attempt) == layer.attempt
+        is_replaced = not is_latest or (layer.name, layer.rank) in writers
+        if not is_replaced and files.isdisjoint(above) and not (is_file and layer.name in parents):
             visible.append(layer)
-        names.add(layer.name)
+        if is_latest:
+            writers.add((layer.name, layer.rank))
         parents.update(above)
         if is_file and layer.uri and layer.name:
             files.add(layer.name)

@@ -43,13 +43,16 @@ class StoredRuns:
 
     async def files(self, ref: Ref, *, at: int | None = None) -> dict[str, Artifact]:
         """Return the files and directories that a run has logged, by name; of several with one name, the last."""
+        return {each.name or "": each for each in await self.uploads(ref, at=at)}
+
+    async def uploads(self, ref: Ref, *, at: int | None = None) -> list[Artifact]:
+        """Return every file and directory that a run has logged, by name and then oldest first."""
         files = [
             each
             for each in await self._backend.reader.neighbours(ref, EdgeCode.OUTPUTS, at, Artifact)
             if each.type == FILE_TYPE
         ]
-        files.sort(key=lambda each: (natural_key(each.name or ""), each.create_time_ms, each.created))
-        return {each.name or "": each for each in files}
+        return sorted(files, key=lambda each: (natural_key(each.name or ""), each.create_time_ms, each.created))
 
     async def cancel(self, ref: Ref, reason: str = "cancelled from outside") -> Execution:
         """End a run as ``CANCELED``. Its process keeps running, but can neither reclaim it nor publish outputs.

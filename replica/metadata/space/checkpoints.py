@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable
 from fnmatch import fnmatchcase
 
+from replica.metadata.assets.file_tree import to_layer
 from replica.metadata.model import FILE_TYPE, LOGGED_PROPERTY, MODEL_TYPE, PURGED, Artifact, late_attempt
 from replica.metadata.storage.file_paths import enclosing_paths
 
@@ -13,7 +15,8 @@ def superseded(outputs: Iterable[Artifact], keep: int, pattern: str | None) -> l
     """Return the ids of all but the newest ``keep`` of each series among one run's outputs.
 
     Without a pattern, the files of one name form a series. With one, all files that match form one series, and so do
-    the versions of each model that matches. The files of a directory that matches count as one checkpoint.
+    the versions of each model that matches. The files of a directory that matches count as one checkpoint, and so do
+    the directories that the ranks of an attempt have logged under one name.
     """
     series: dict[str | int, list[Artifact]] = {}
     for output in sorted(outputs, key=lambda output: (output.create_time_ms, late_attempt(output), output.created)):
@@ -44,10 +47,18 @@ def _logged_time(output: Artifact) -> float:
 
 def _last(series: list[Artifact], keep: int, pattern: str | None) -> set[int]:
     """Return the ids of the last checkpoints of a series. In a directory, that is the last copy of each file."""
-    checkpoints: dict[str | int, dict[str | None, int]] = {}
+    checkpoints: dict[object, dict[tuple[str, str], int]] = {}
+    copies = Counter[tuple[str, str, str]]()
+    attempts: dict[str, str] = {}
     for output in reversed(series):
-        directory = checkpoint_directory(output.name or "", pattern) if pattern and not output.asset else ""
-        checkpoints.setdefault(directory or output.id, {}).setdefault(output.name, output.id)
+        name, _, uri, _, attempt, rank = to_layer(output)
+        checkpoint: object = checkpoint_directory(name, pattern) if pattern and not output.asset else ""
+        if not checkpoint and uri.endswith("/") and not output.asset:
+            age = copies[name, attempt, rank]
+            copies[name, attempt, rank] += 1
+            is_latest = attempts.setdefault(name, attempt) == attempt and not age
+            checkpoint = name if is_latest else (name, attempt, age)
+        checkpoints.setdefault(checkpoint or output.id, {}).setdefault((name, rank), output.id)
     return {identity for files in list(checkpoints.values())[:keep] for identity in files.values()}
 
 

@@ -13,7 +13,15 @@ import msgspec
 from replica.client import KeyValue
 from replica.metadata.arguments import as_int
 from replica.metadata.backend import Backend
-from replica.metadata.model import EXPERIMENT, FILE_TYPE, LOGGED_MODEL_TYPE, MODEL_TYPE, Artifact, Execution
+from replica.metadata.model import (
+    EXPERIMENT,
+    FILE_TYPE,
+    LOGGED_MODEL_TYPE,
+    MODEL_TYPE,
+    WRITER_PROPERTY,
+    Artifact,
+    Execution,
+)
 from replica.metadata.objects.file_registry import MANIFEST, path_of
 from replica.metadata.space.checkpoints import superseded
 from replica.metadata.space.collector import ERRORS_MAX, GROUPS_IN_FLIGHT
@@ -118,7 +126,8 @@ class _Tally:
             table = self._runs if isinstance(obj, Execution) else self._experiments
             table[obj.id] = ObjectUsage(id=obj.id, label=obj.label)
         elif isinstance(obj, Artifact) and (path := path_of(obj)):
-            slim = msgspec.structs.replace(obj, properties={}, custom={})
+            writer = {WRITER_PROPERTY: obj.custom[WRITER_PROPERTY]} if WRITER_PROPERTY in obj.custom else {}
+            slim = msgspec.structs.replace(obj, properties={}, custom=writer)
             self._groups.setdefault(path.group, []).append((path, slim))
             if path.kind != "mlflow" and isinstance(manifest := obj.custom.get(MANIFEST), dict):
                 self._manifest_sizes[obj.id] = [file["size"] for file in manifest.get("files", ())]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Mapping
+from collections.abc import Container, Iterable, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import unquote
@@ -49,10 +49,11 @@ class TreeSelector:
 
     async def of_run(self, run: AnyObject, name: str | None) -> Artifact | TreeSelection:
         """Select a file or directory; ``"."`` is the whole tree. Raises `NotFound`."""
-        files = await StoredRuns(self._backend).files(run, at=self._revision)
+        uploads = await StoredRuns(self._backend).uploads(run, at=self._revision)
+        files = {each.name or "": each for each in uploads}
         if name is not None:
             path = name if name in files else "/".join(part for part in name.split("/") if part not in {"", "."})
-            logged = _visible(files, path)
+            logged = _visible(uploads, path)
             if [file.name for file in logged] == [path]:
                 return logged[0]
             is_relative = ".." not in path.split("/")
@@ -72,11 +73,12 @@ class TreeSelector:
         run, source = await find_mounting_run(self._backend.db, artifact, self._revision), path_of(artifact)
         if run is None or source is None:
             return artifact
-        files = await StoredRuns(self._backend).files(run, at=self._revision)
-        logged, unrecorded = _visible(files, source.inner), await self._unrecorded(run, source.inner, files)
+        uploads = await StoredRuns(self._backend).uploads(run, at=self._revision)
+        unrecorded = await self._unrecorded(run, source.inner, {each.name or "" for each in uploads})
+        logged = _visible(uploads, source.inner)
         return TreeSelection(artifact.id, artifact.name or artifact.label, source.inner, logged, unrecorded)
 
-    async def _unrecorded(self, run: Execution, path: str, files: Mapping[str, Artifact]) -> dict[str, Source]:
+    async def _unrecorded(self, run: Execution, path: str, files: Container[str]) -> dict[str, Source]:
         """List the files at a path of the run's directory that no artifact has, as after an import."""
         from replica.datasets.content.drivers import is_chained
         from replica.datasets.content.errors import AccessDenied
@@ -103,9 +105,9 @@ class TreeSelector:
         return {name: directory.child(name) for name in names if not is_deleted(name)}
 
 
-def _visible(files: Mapping[str, Artifact], path: str) -> list[Artifact]:
-    layers = visible_layers(map(to_layer, files.values()))
-    return [files[layer.name] for layer in layers if overlap(layer.name, path)]
+def _visible(uploads: Iterable[Artifact], path: str) -> list[Artifact]:
+    layers = {to_layer(each): each for each in uploads}
+    return [layers[layer] for layer in visible_layers(layers) if overlap(layer.name, path)]
 
 
 def _list_names(directory: Source, path: str) -> list[str]:

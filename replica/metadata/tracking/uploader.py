@@ -27,7 +27,7 @@ from replica.metadata.lifecycle.records import ERROR_CHARACTERS_MAX, End, Header
 from replica.metadata.lifecycle.rollback import Rebinder, needs_rebinding
 from replica.metadata.lifecycle.states import require_owned_run, run_keys, write_result
 from replica.metadata.metrics.appender import WriterCursor
-from replica.metadata.model import COMPLETE, FAILED, FILE_TYPE, MODEL_TYPE, Artifact, Execution
+from replica.metadata.model import COMPLETE, FAILED, FILE_TYPE, MODEL_TYPE, WRITER_PROPERTY, Artifact, Execution
 from replica.metadata.objects import staging
 from replica.metadata.objects.params import put_params, write_params
 from replica.metadata.space.checkpoints import superseded
@@ -412,6 +412,8 @@ class Uploader:
             backend.writer.add_root(stored.location or root_of_upload(stored.uri))
             fields = {name: getattr(stored, name) for name in ("uri", "digest", "external_id", "properties")}
             fields["create_time_ms"] = 0 if self.backfill is None else self.backfill.create_time_ms
+            if (attempt := self.header.attempt) is not None and stored.uri.endswith("/") and not stored.model:
+                fields["properties"] = stored.properties | {WRITER_PROPERTY: f"{attempt.owner}/{attempt.launch.rank}"}
             if (step := stored.step) is not None:
                 return "log artifact", lambda txn: write_media(backend, txn, run, stored.name, step, **fields)
             action, aliases = ("log model", stored.aliases) if stored.model else ("log artifact", None)

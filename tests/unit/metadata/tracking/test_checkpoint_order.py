@@ -1,10 +1,15 @@
 """Retention keeps the checkpoints that were logged last, in whatever order the spools of ranks and attempts arrive."""
 
 import itertools
+import tempfile
+from pathlib import Path
 
 import pytest
 
 import synod
+from replica.console.artifacts.root import ArtifactRoot
+from replica.console.artifacts.tree import FileTree, Mount
+from replica.metadata.assets.file_tree import to_layer
 from replica.metadata.transfer.exporter import export
 from replica.metadata.transfer.importer import import_records
 from tests.unit.metadata.tracking.test_requeue import PREEMPTED, job, local_store  # noqa: F401 - fixtures
@@ -74,3 +79,55 @@ def test_the_order_of_attempts_survives_an_export(job, start, tmp_path):  # noqa
     (run,) = imported.find("synod.run")
     imported.prune(run, pattern="epoch-*")
     assert list(imported.files(run)) == ["epoch-1.pt"]
+
+
+def log_shard(run, tmp_path, name, file, text, **options):
+    (directory := Path(tempfile.mkdtemp(dir=tmp_path))).joinpath(file).write_text(text)
+    run.log_artifact(directory, name, **options)
+
+
+def read_directory(job, name, tmp_path):  # noqa: F811
+    """Return the files of a directory of the run, which a download and the console must agree on."""
+    top = synod.download(job.run, name, endpoints=job.store.url, prefix=job.prefix)
+    files = {file.name: file.read_text() for file in top.iterdir()}
+    root = ArtifactRoot(str(tmp_path / "home" / "artifacts"))
+    tree = FileTree(root, "", [Mount(to_layer(each), root.path_of(each.uri)) for each in job.md.find("synod.file")])
+    stored = {each.name: tree.locate(f"{name}/{each.name}") for each in tree.entries(name)}
+    assert files == {file: (tmp_path / "home" / "artifacts" / path).read_text() for file, path in stored.items()}
+    return files
+
+
+@pytest.mark.parametrize("keep", [1, 2])
+@pytest.mark.parametrize(("name", "pattern"), [("step-{}", "step-*"), ("last", None)])
+def test_the_directories_of_ranks_form_one_checkpoint(job, start, tmp_path, *, name, pattern, keep):  # noqa: F811
+    ranks = [start(rank, rank=rank, attempt="first") for rank in range(2)]
+    for step, rank in itertools.product(range(3), range(2)):
+        log_shard(ranks[rank], tmp_path, name.format(step), f"{rank}.pt", str(step), keep=keep, pattern=pattern)
+    for run in ranks:
+        run.finish()
+    assert not job.sync(*(tmp_path / f"node-{rank}" for rank in range(2)))
+    assert len(job.md.find("synod.file")) == 2 * keep
+    assert read_directory(job, name.format(2), tmp_path) == {"0.pt": "2", "1.pt": "2"}
+    job.md.prune(job.run, pattern=pattern)
+    assert read_directory(job, name.format(2), tmp_path) == {"0.pt": "2", "1.pt": "2"}
+
+
+def test_a_directory_replaces_the_shards_of_an_earlier_attempt(job, tmp_path):  # noqa: F811
+    ranks = [job.start(rank=rank, attempt="first") for rank in range(2)]
+    for rank, run in enumerate(ranks):
+        log_shard(run, tmp_path, "last", f"{rank}.pt", "old")
+    for run in reversed(ranks):
+        run.finish(PREEMPTED)
+    assert read_directory(job, "last", tmp_path) == {"0.pt": "old", "1.pt": "old"}
+    with job.start(rank=0, attempt="second") as run:
+        log_shard(run, tmp_path, "last", "all.pt", "new")
+    assert read_directory(job, "last", tmp_path) == {"all.pt": "new"}
+    assert len(job.md.prune(job.run).deleted) == 2
+
+
+def test_a_directory_and_a_shard_inside_it_form_one_checkpoint(job, tmp_path):  # noqa: F811
+    with job.start() as run:
+        for step in range(3):
+            log_shard(run, tmp_path, f"step-{step}", "0.pt", "", keep=2, pattern="step-*")
+            run.log_artifact(b"shard", f"step-{step}/1.pt", keep=2, pattern="step-*")
+    assert list(job.md.files(job.run)) == ["step-1", "step-1/1.pt", "step-2", "step-2/1.pt"]
