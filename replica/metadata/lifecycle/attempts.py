@@ -19,14 +19,15 @@ import msgspec
 from msgspec.structs import replace
 
 from replica.metadata.backend import Backend
-from replica.metadata.errors import AlreadyExists, NotFound, RunLost
+from replica.metadata.errors import AlreadyExists, NotFound, RunLost, StaleRevision
 from replica.metadata.lifecycle.creation import create_run
 from replica.metadata.lifecycle.records import Begin, Header, Launch
 from replica.metadata.lifecycle.resume import NO_FENCE, next_step, resume_run
 from replica.metadata.lifecycle.states import require_fence
 from replica.metadata.model import DELETED_PROPERTY, PURGED, AnyObject, Artifact, Execution, late_attempt, now_ms
 from replica.metadata.objects import staging
-from replica.metadata.storage.codec import encode
+from replica.metadata.objects.past_reader import state_at
+from replica.metadata.storage.codec import decode_object, encode
 from replica.metadata.storage.transaction import TransactionBuilder
 
 KEY_TAG: Final = "synod.key"
@@ -70,7 +71,14 @@ async def read_attempts(backend: Backend, identity: int, revision: int) -> list[
 async def is_resumed_since_deletion(backend: Backend, run: Execution, revision: int) -> bool:
     """Return True if a job has resumed a run after the time of its soft deletion, as a client of 0.4.0 can."""
     deleted_ms, attempts = run.custom[DELETED_PROPERTY], await read_attempts(backend, run.id, revision)
-    return isinstance(deleted_ms, int) and any(each.time_ms > deleted_ms for each in attempts if each.fence != NO_FENCE)
+    if isinstance(deleted_ms, int) and any(each.time_ms > deleted_ms for each in attempts if each.fence != NO_FENCE):
+        return True
+    # Its `md.resume` records no attempt, but it writes the fence while the run has the mark.
+    (item, fence), _ = await backend.db.snapshot([backend.keys.object(run.id), backend.keys.fence(run.id)], revision)
+    with suppress(StaleRevision):
+        if item is not None and fence is not None and (then := await state_at(backend.db, item, fence.mod_revision)):
+            return bool(decode_object(then).custom.get(DELETED_PROPERTY) == deleted_ms)
+    return False
 
 
 async def find_run(backend: Backend, ref: int | str) -> tuple[AnyObject | None, int]:

@@ -1,5 +1,6 @@
 """Requeued jobs meet earlier deletions, late spools and MLflow's loggers."""
 
+import asyncio
 import itertools
 import time
 from functools import partial
@@ -118,6 +119,23 @@ def test_gc_spares_a_run_that_an_earlier_release_resumed_after_its_deletion(lab,
     lab.start(key=None, resume=lab.run.id).finish()
     lab.md.update(lab.run, custom={DELETED_PROPERTY: 1})
     assert "resumed after" in lab.md.gc(grace_s=0).kept[lab.run.id]
+
+
+@pytest.mark.parametrize("is_deleted_first", [True, False])
+def test_gc_spares_a_run_that_was_resumed_without_a_record_of_the_attempt(lab, monkeypatch, is_deleted_first):
+    """As by ``md.resume`` of 0.4.0, which also leaves the mark."""
+    (failed := lab.start(key=None)).finish(PREEMPTED)
+    monkeypatch.setattr("replica.metadata.tracking.starter.record_resume", lambda *_: asyncio.sleep(0))
+    monkeypatch.setattr("replica.metadata.lifecycle.resume.revive", lambda _, __, run, ___: asyncio.sleep(0, run))
+    if is_deleted_first:
+        delete(lab, "run")
+    with lab.md.resume(failed.id, step=0):
+        delete(lab, "run")
+    assert (failed.id in lab.md.gc(grace_s=0).kept) == is_deleted_first
+    for identity in [failed.id] * is_deleted_first:  # a new deletion counts
+        lab.mlflow(lambda api: api.runs.set_deleted(failed.mlflow_id, deleted=False))
+        delete(lab, "run")
+        assert identity in lab.md.gc(grace_s=0).deleted
 
 
 @pytest.mark.parametrize("key", [17, None])
