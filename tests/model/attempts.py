@@ -63,10 +63,8 @@ def upload_spool(model, attempt):
         flush(model, attempt)
         if run.unfinished:
             run.end(FAILED, expired=True)
-    elif (
-        run not in model.runs
-        or attempt not in run.attempts[:-1]
-        or not (attempt.backfills and _backfill(model, attempt))
+    elif run not in model.runs or (
+        attempt.unsent and not (attempt in run.attempts[:-1] and attempt.backfills and _backfill(model, attempt))
     ):
         return False
     model.spools.remove(attempt)

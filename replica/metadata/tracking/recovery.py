@@ -12,15 +12,17 @@ import msgspec
 
 from replica.client.errors import Indefinite, SynodError, Unavailable
 from replica.metadata.backend import Backend
-from replica.metadata.errors import AttemptNotStarted, WrongLayout
+from replica.metadata.errors import AttemptNotStarted, RunLost, WrongLayout
 from replica.metadata.lifecycle.records import Attempt, End, Header
 from replica.metadata.lifecycle.states import end_run
 from replica.metadata.model import FAILED, LEASE_ENDED, Execution
+from replica.metadata.storage.codec import decode_object
 from replica.metadata.tracking.files import UploadFailed
 from replica.metadata.tracking.independent import is_alone, replay_attempt, resumes_by_id
 from replica.metadata.tracking.launch import same_launch
 from replica.metadata.tracking.log_liveness import recorded_writer
-from replica.metadata.tracking.records import Cursor
+from replica.metadata.tracking.losses import predates_restore
+from replica.metadata.tracking.records import Cursor, LoggedFile
 from replica.metadata.tracking.settings import spool_root
 from replica.metadata.tracking.spool import HEADER_FILE, Log, logs_in
 from replica.metadata.tracking.uploader import Uploader
@@ -190,10 +192,40 @@ async def upload_run(
             "rank 0 has not started the attempt of this rank. If it has left a spool on another node, upload that "
             f"first. If it never ran, {remedy} {shlex.quote(str(run.directory))}"
         )
+    except RunLost as error:
+        if on_success == "uploaded" and (stored := await _release_spool(backend, uploader.header, run)):
+            run.status, run.state = "uploaded", stored.state
+        else:
+            run.problems.append(
+                f"{error.reason}. Its spool is kept; if you do not need what is left in it: "
+                f"synod md sync --discard {shlex.quote(str(run.directory))}"
+            )
     except SynodError as error:
         run.problems.append(error.reason)
     finally:
         run.id, run.points = uploader.header.id, uploader.points
+
+
+async def _release_spool(backend: Backend, header: Header, run: SpooledRun) -> Execution | None:
+    """Delete the spool of a run that continues elsewhere, and return the run, if the store has all of its records."""
+    logs = logs_in(run.directory)
+    if not header.id or any(run.liveness(log) is not Liveness.DEAD for log in logs):
+        return None
+    keys = [backend.keys.object(header.id), *(backend.keys.cursor(header.id, log.writer) for log in logs)]
+    (item, *cursors), _ = await backend.db.snapshot(keys)
+    stored = None if item is None else decode_object(item)
+    if not isinstance(stored, Execution) or stored.create_time_ms != header.created_ms:
+        return None
+    for log, committed in zip(logs, cursors, strict=True):
+        cursor = Cursor() if committed is None else msgspec.msgpack.decode(committed.value, type=Cursor)
+        while (batch := log.read(cursor)) is not None:
+            first, cursor = batch.records[0], Cursor(batch.segment, batch.end)
+            if not isinstance(first, LoggedFile) or not first.registered or predates_restore(first, header):
+                return None
+        if log.damage:
+            return None
+    run.discard()
+    return stored
 
 
 async def _upload_log(uploader: Uploader, log: Log, run: SpooledRun) -> bool:

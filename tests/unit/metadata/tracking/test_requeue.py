@@ -496,3 +496,24 @@ def test_the_ranks_of_a_launch_agree_on_its_name(variables, changes):
     assert (first.rank, second.rank, first.name) == (0, 1, second.name)
     assert (restarted.name != second.name) == changes
     assert changes or not second.unique
+
+
+@pytest.mark.parametrize("unsent", [[], [9]])
+def test_the_spool_of_an_unkeyed_run_that_continues_elsewhere_stays_only_for_unsent_records(
+    job, tmp_path, monkeypatch, unsent
+):
+    monkeypatch.setenv("SYNOD_SPOOL", str(tmp_path / "live"))
+    first = log(job.start(key=None), [1])
+    first.log_artifact(b"weights", "last.pt", background=True)
+    first.flush()
+    log(first, unsent)
+    killed = shutil.copytree(tmp_path / "live", tmp_path / "killed")
+    monkeypatch.setattr(Log, "liveness", lambda log: Liveness.DEAD if killed in log.path.parents else Liveness.ALIVE)
+    monkeypatch.setenv("SYNOD_SPOOL", str(tmp_path / "elsewhere"))
+    second = log(job.start(key=None, resume=first.id), [2])
+    second.flush()
+    assert ["sync --discard" in problem for problem in job.sync(killed)] == [True] * len(unsent)
+    assert len(spooled_runs([killed])) == len(unsent)
+    assert (job.values(), job.run.state) == ([1, 2], "RUNNING")
+    with suppress(RunLost):
+        first.finish(PREEMPTED)
