@@ -100,7 +100,13 @@ class Resolver:
             if (found := await self._assets.numbered(int(asset.value), number, revision)) is None:
                 raise NotFound(f"there is no version {name}@{number}{await self._hint(f'{name}@{number}', revision)}")
             return found.id
-        return (await self.lookup(ref, at=revision)).id if isinstance(ref, str) else id_of(ref)
+        if not isinstance(ref, str):
+            return id_of(ref)
+        target = await self.lookup(ref, at=revision)
+        is_serial = number.isdecimal() and int(number) == target.id % (1 << SERIAL_BITS)
+        if name and is_serial and isinstance(target, Artifact) and target.version:  # more likely a misspelt name
+            raise NotFound(f"no model or data set is called {name!r}; for {target.name}, write that or '#{number}'")
+        return target.id
 
     async def _by_run_id(self, text: str, revision: int) -> AnyObject | None:
         ids = await self._reader.ids_at([self._keys.external(text)] if is_external_run_id(text) else [], revision)

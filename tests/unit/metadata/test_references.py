@@ -81,6 +81,11 @@ def test_a_number_after_an_alias_is_a_version_of_its_asset(md, where, caplog):
     assert not caplog.records
     md.alias("net@production", other)
     assert "'other@1', which is not a version of 'net'" in caplog.text
+    serial = str(other.id % (1 << SERIAL_BITS))
+    with pytest.raises(NotFound, match="no model or data set is called 'nett'"):
+        md.alias("nett@production", serial)
+    md.alias("nett@production", f"#{serial}")
+    md.alias("nett@production", str(other.id))
     md.publish(md.draft("dataset", "rows"))
     md.alias("rows@best", "1.0.0")
     assert md.resolve("rows@best").name == "rows@1.0.0"
