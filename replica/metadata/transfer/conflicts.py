@@ -182,6 +182,7 @@ class ConflictResolver:
             if before is None
             else {before.next("schema"), before.next("revision"), before.next("patch")}
         )
+        original, first = number, next(iter(versions.values()), None)
         if number in versions or number not in successors:
             number = FIRST_VERSION if last is None else last.next("schema" if is_model else "revision")
         versions[number] = None
@@ -191,6 +192,12 @@ class ConflictResolver:
         decision.changes |= {"name": f"{record.asset}@{text}", "version": text}
         if text != record.version:
             decision.renamed.append(f"{record.name} is {record.asset}@{text} here")
+        newest, here = self._plan.newest_versions.get(first.asset if first else 0, (original, ""))
+        if is_model and original < newest and (Version.parse_stored(here) or number) < number:
+            decision.conflicts.append(
+                f"{record.name} is older than {record.asset}@{newest.text('model')} in the source, but here it is "
+                f"{record.asset}@{text} and that one is {record.asset}@{here}; do not rely on {record.asset}@latest"
+            )
 
     async def _rename(self, record: ObjectRecord, other: AnyObject, decision: Decision) -> None:
         stem = (record.name or "").encode()[: NAME_BYTES_MAX - 32].decode(errors="ignore")

@@ -7,10 +7,12 @@ where an earlier release made a copy without one, the record's immutable fields.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from typing import Final
 
 from replica.metadata.identifiers import is_external_run_id
 from replica.metadata.lifecycle.rollback import stand_in_id
 from replica.metadata.model import (
+    DELETED_PROPERTY,
     DETAILS_PROPERTY,
     DRAFT,
     REPEATED_NAMES,
@@ -32,6 +34,8 @@ from replica.metadata.transfer.staging import StagedRecords
 Types = dict[tuple[str, str], TypeDef]
 """By kind and name."""
 
+STAYS_DELETED: Final = "and stays so; restore it in the console, or gc will collect it"
+
 
 class Matcher:
     """Matches the records of one source with the objects of a store."""
@@ -39,7 +43,7 @@ class Matcher:
     def __init__(self, metadata: AsyncMetadata, source: StagedRecords, types: Types) -> None:
         self._metadata, self._keys = metadata, metadata.keys
         self._source, self._types = source, types
-        self._own_origin = ""
+        self.own_origin = ""
         self.doubts: dict[str, str] = {}
         """For a record that has an object's uid and yet differs from it, the line for the report."""
 
@@ -47,11 +51,11 @@ class Matcher:
         """Return the objects that the store has, by their ids in the source."""
         metadata = self._metadata
         revision = await metadata.revision()
-        self._own_origin = self._own_origin or await origin_of(metadata, revision)
+        self.own_origin = self.own_origin or await origin_of(metadata, revision)
         candidates = await self._candidates(batch, revision)
         ids = sorted({identity for own in candidates.values() for _, identity in own})
         objects = {obj.id: obj for obj in await metadata.objects_at(ids, revision) if obj is not None}
-        provenance = await read_provenance(metadata.backend, self._own_origin, list(objects.values()), revision)
+        provenance = await read_provenance(metadata.backend, self.own_origin, list(objects.values()), revision)
         matches = {}
         for record in batch:
             for way, identity in candidates[record.id]:
@@ -91,7 +95,7 @@ class Matcher:
         for (source_id, way, _), item in zip(lookups, items, strict=True):
             found[source_id] += [(way, int(identity)) for identity in item.value.split()] if item else []
         for record in batch:
-            if source.origin == self._own_origin and (identity := native_id(record.id)):
+            if source.origin == self.own_origin and (identity := native_id(record.id)):
                 found[record.id].append(("id", identity))
         return found
 
@@ -168,4 +172,6 @@ def _kept_differences(record: ObjectRecord, here: AnyObject) -> list[str]:
         lines.append(f"{here.label} stays {here.state}; it is {record.state} in the source")
     if isinstance(here, Artifact) and here.digest != record.digest:
         lines.append(f"{here.label} has other content here, and keeps it")
+    if DELETED_PROPERTY in here.custom and DELETED_PROPERTY not in record.custom:
+        lines.append(f"{here.label} is marked as deleted here, {STAYS_DELETED}")
     return lines

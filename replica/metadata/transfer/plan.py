@@ -7,7 +7,7 @@ from typing import Any, Literal
 import msgspec
 
 from replica.metadata.identifiers import is_external_run_id
-from replica.metadata.model import FILE_TYPE, AnyObject, Artifact, Execution
+from replica.metadata.model import FILE_TYPE, AnyObject, Artifact, Execution, Version
 from replica.metadata.storage.file_paths import parse_path
 from replica.metadata.transfer.provenance import Provenance, native_id
 from replica.metadata.transfer.records import ObjectRecord
@@ -58,6 +58,8 @@ class ImportPlan(msgspec.Struct):
     """The versions that have another name here, in the form ``NAME/VERSION`` that traces use."""
     run_ids: dict[str, str] = {}
     """MLflow's ids of the runs that have another one here."""
+    newest_versions: dict[int, tuple[Version, str]] = {}
+    """For each asset here, the source's newest published version that it has: its number there, and here."""
 
     def note_names(self, record: ObjectRecord, here: AnyObject) -> None:
         """Note what the object of a record is called here."""

@@ -12,11 +12,21 @@ from replica.metadata.assets.media_names import step_of
 from replica.metadata.assets.renaming import RETIRED
 from replica.metadata.batching import batched
 from replica.metadata.mlflow.models.mapping import is_prompt
-from replica.metadata.model import FILE_TYPE, REGISTERED_MODEL_TYPE, RESERVED, AnyObject, Artifact, Asset
+from replica.metadata.model import (
+    DELETED_PROPERTY,
+    FILE_TYPE,
+    PUBLISHED,
+    REGISTERED_MODEL_TYPE,
+    RESERVED,
+    AnyObject,
+    Artifact,
+    Asset,
+    Version,
+)
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.transfer.conflicts import ConflictResolver, suffix_of
-from replica.metadata.transfer.matching import Matcher, Types
-from replica.metadata.transfer.plan import Decision, ImportPlan
+from replica.metadata.transfer.matching import STAYS_DELETED, Matcher, Types
+from replica.metadata.transfer.plan import Decision, ImportPlan, label_of
 from replica.metadata.transfer.records import ObjectRecord
 from replica.metadata.transfer.report import ImportReport
 from replica.metadata.transfer.selection import Scope
@@ -64,10 +74,13 @@ class ImportPlanner:
         self._leave_out_discarded_media(report)
         await self._name_assets(report)
         resolver = self._resolver()
+        is_recovery = scope is not None or self._source.origin == matcher.own_origin
         unmatched = (record for record in self._source.read(ObjectRecord) if record.id not in plan.decisions)
         for batch in batched((record for record in unmatched if self.is_selected(record.id)), BATCH_OBJECTS):
             for record, decision in zip(batch, await resolver.decide(batch), strict=True):
                 decision.conflicts += [matcher.doubts[record.id]] if record.id in matcher.doubts else []
+                if is_recovery and decision.action == "add" and DELETED_PROPERTY in record.custom:
+                    decision.conflicts.append(f"{label_of(record)} is marked as deleted in the source, {STAYS_DELETED}")
                 plan.decisions[record.id] = decision
         if scope is not None:
             linked = scope.neighbours - self._discarded
@@ -109,6 +122,9 @@ class ImportPlanner:
             self._resumed_at[record.id] = step
         if record.asset and isinstance(here, Artifact):
             self._counterparts.setdefault(record.asset, []).append(here.asset)
+            if here.state == PUBLISHED and (number := Version.parse_stored(record.version)):
+                newest = self.plan.newest_versions
+                newest[here.asset] = max(newest.get(here.asset, (number, "")), (number, here.version))
         elif record.type == REGISTERED_MODEL_TYPE and record.name and here.name:
             self._counterparts.setdefault(record.name, []).insert(0, here.name)
 

@@ -6,6 +6,7 @@ from click.testing import CliRunner
 from replica.cli import main
 from replica.metadata import AsyncMetadata, Metadata
 from replica.metadata.check import check
+from replica.metadata.model import DELETED_PROPERTY
 from replica.metadata.transfer import export, import_records
 
 
@@ -14,10 +15,10 @@ def other(store, md):
     return Metadata(store, prefix=f"o-{md._prefix}")
 
 
-def merge(source, target):
+def merge(source, target, **selection):
     async def run(store):
         records = [each async for each in export(AsyncMetadata(store, prefix=source._prefix))]
-        brought = await import_records(AsyncMetadata(store, prefix=target._prefix), records)
+        brought = await import_records(AsyncMetadata(store, prefix=target._prefix), records, **selection)
         assert not (await check(store, prefix=target._prefix)).count
         return brought
 
@@ -88,3 +89,29 @@ def test_a_failed_export_leaves_no_file_and_an_export_never_overwrites(tmp_path,
     assert list(tmp_path.iterdir()) == []
     assert run().exit_code == 0
     assert "File exists" in run().output
+
+
+def test_an_import_says_if_it_makes_an_earlier_version_the_latest(md, other, tmp_path):
+    md.define_type("Train", kind="execution")
+    for name in "abc":
+        (tmp_path / "weights").write_text(name)
+        with md.execution("Train", name=name) as run:
+            run.log_model(tmp_path / "weights", "net")
+    assert not merge(md, other, runs="c").conflicts
+    assert merge(md, other).conflicts == [
+        f"net@{number} is older than net@3 in the source, but here it is net@{number + 1} and that one is net@1; "
+        "do not rely on net@latest"
+        for number in (1, 2)
+    ]
+
+
+@pytest.mark.parametrize("is_collected", [False, True])
+def test_an_import_says_if_a_run_stays_marked_as_deleted(md, other, tmp_path, is_collected):
+    run = train(md, tmp_path / "weights")
+    if not is_collected:
+        merge(md, other)
+    store, marked = (md, run) if is_collected else (other, other.find("Train")[0])
+    store.update(marked, custom={DELETED_PROPERTY: 1})
+    (line,) = merge(md, other, runs="baseline").conflicts
+    assert line.startswith("Train:baseline is marked as deleted")
+    assert not merge(md, other).conflicts if is_collected else merge(md, other).conflicts == [line]
