@@ -184,6 +184,7 @@ def changed_since(history: History, first: bytes, last: bytes, revision: int) ->
     while revision < now:
         writes, revision, skipped = history.changes_page(revision, skipped, now, CHANGES_PER_STEP)
         yield history.meter.take()
-        if any(holds(first, last, key) for _, key in writes):
+        inside = [key for _, key in writes if first <= key and (not last or key < last)]  # spares a call for each
+        if any(holds(first, last, key) for key in inside):
             return True
     return False
