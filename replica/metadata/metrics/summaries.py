@@ -35,6 +35,8 @@ from replica.metadata.storage.transaction import Write
 INDEXED_STATISTICS: Final = ("last", "min", "max")
 
 TAILS_AT_ONCE: Final = 32
+NEAR_TAILS_AT_ONCE: Final = 256
+"""Of tails that have few rows to read. A search waits for each round trip, and other searches for that one."""
 
 
 class WriterSummary(msgspec.Struct, frozen=True, array_like=True):
@@ -238,8 +240,11 @@ class SummaryStore:
         )
         groups = iter(stored)
         items = {owner: [item for _ in chosen for item in next(groups)] for owner in ids}
+        is_near = all(map(self.tail_summaries.is_near, counters.values()))
         tails = await map_concurrently(
-            lambda owner: self._unmerged(counters[owner], items[owner], only, revision), list(counters), TAILS_AT_ONCE
+            lambda owner: self._unmerged(counters[owner], items[owner], only, revision),
+            list(counters),
+            NEAR_TAILS_AT_ONCE if is_near else TAILS_AT_ONCE,
         )
         unmerged = dict(zip(counters, tails, strict=True))
         return [with_tail(items[owner], unmerged.get(owner, ())) for owner in ids]

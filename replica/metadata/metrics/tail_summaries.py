@@ -95,6 +95,11 @@ class TailSummaryStore(Generic[S]):
         summary = self._cache.get(owner)
         return 0 if summary is None else len(summary.metrics)
 
+    def is_near(self, counter: KeyValue) -> bool:
+        """Return True if a tail has few rows beyond its cached summary, or few in all."""
+        cached = self._cache.get(trailing_id(counter.key))
+        return int(counter.value) - (0 if cached is None else cached.extent.weight) <= SUMMARY_WEIGHT
+
     def forget(self, owner: int) -> None:
         """Drop an object's cached summary."""
         self._cache.pop(owner, None)

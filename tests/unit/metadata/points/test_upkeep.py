@@ -1,5 +1,6 @@
 """Tail summaries, and what a run's own upkeep costs, as counts."""
 
+import asyncio
 import math
 import random
 import zlib
@@ -182,3 +183,18 @@ async def test_a_read_of_one_metric_seldom_summarizes_the_others(md, through, mo
         assert (await reader.summaries([run], names=names))[run] == {key: whole[key] for key in names if key in whole}
     assert 0 < summarized.count("acc") <= 4
     assert (await reader.summaries([run]))[run] == whole
+
+
+async def test_catching_up_on_a_hundred_live_runs_takes_no_more_round_trips_than_on_ten(md, monkeypatch):
+    monkeypatch.setattr(merger, "IDLE_TAILS_MAX", 1000)
+    writers, reader, meter = [await writer_of(md, "native") for _ in range(100)], AsyncMetadata(md.store), Meter()
+    runs, trips = [run for run, _ in writers], []
+    for step in range(5):
+        await reader.summaries(runs if step == 4 else [])
+        await asyncio.gather(*(upload(step, {"loss": step}) for _, upload in writers))
+    meter.attach(md.store)
+    for some in (runs[:10], runs[10:]):
+        with meter.measure() as cost:
+            assert [each["loss"].last for each in (await reader.summaries(some)).values()] == [4] * len(some)
+        trips.append(cost.trips)
+    assert trips[1] == trips[0]
