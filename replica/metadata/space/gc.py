@@ -108,7 +108,7 @@ class GarbageCollector:
         with reclaiming():
             await self._collect(policy, partial(self._superseded, keep, pattern) if keep else None, report, progress)
         await self._collect_traces(policy, expired_ms, report, progress)
-        store = await self._backend.files.identity.read()
+        store = self._backend.files.identity.id  # read for the survey
         await asyncio.to_thread(self._remove_abandoned, store, policy, report)
         if not dry_run:
             progress("merging points", 0, 1)
