@@ -155,7 +155,6 @@ class GarbageCollector:
 
     def _remove_abandoned(self, store: str, policy: Policy, report: Deletion) -> None:
         """Remove the temporary files that killed processes have left where this store's files go. Blocks."""
-        from replica.datasets.content.errors import ContentError
         from replica.metadata.storage.file_storage import StoredDirectory
 
         prefix, before_ms = self._keys.prefix.decode(), now_ms() - ABANDONED_MS
@@ -176,7 +175,7 @@ class GarbageCollector:
                     sizes = {path: file.size for path, file in files.items() if file.time_ms < before_ms}
                     if not report.dry_run:
                         directory.remove(sizes, lambda: None)
-                except (ContentError, OSError) as error:
+                except OSError as error:
                     report.errors.append(f"{directory.location}: {error}")
                 else:
                     report.files.add(sizes.values())
