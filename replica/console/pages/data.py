@@ -163,7 +163,8 @@ def _tables(data: Data) -> list[Data]:
 
 
 def _check_decoded_size(versions: Sequence[Data], limit: int) -> None:
-    from replica.console.data_previews import check_decoded_size
+    with extra("data"):
+        from replica.console.data_previews import check_decoded_size
 
     check_decoded_size([table for each in versions for table in _tables(each)], limit)
 
