@@ -108,7 +108,7 @@ class GarbageCollector:
         with reclaiming():
             await self._collect(policy, partial(self._superseded, keep, pattern) if keep else None, report, progress)
         await self._collect_traces(policy, expired_ms, report, progress)
-        store = await self._backend.files.identity.read()
+        store = self._backend.files.identity.id  # read for the survey
         await asyncio.to_thread(self._remove_abandoned, store, policy, report)
         if not dry_run:
             progress("merging points", 0, 1)
@@ -155,7 +155,6 @@ class GarbageCollector:
 
     def _remove_abandoned(self, store: str, policy: Policy, report: Deletion) -> None:
         """Remove the temporary files that killed processes have left where this store's files go. Blocks."""
-        from replica.datasets.content.errors import ContentError
         from replica.metadata.storage.file_storage import StoredDirectory
 
         prefix, before_ms = self._keys.prefix.decode(), now_ms() - ABANDONED_MS
@@ -176,7 +175,7 @@ class GarbageCollector:
                     sizes = {path: file.size for path, file in files.items() if file.time_ms < before_ms}
                     if not report.dry_run:
                         directory.remove(sizes, lambda: None)
-                except (ContentError, OSError) as error:
+                except OSError as error:
                     report.errors.append(f"{directory.location}: {error}")
                 else:
                     report.files.add(sizes.values())
