@@ -24,8 +24,8 @@ class SynodLogger(pl.loggers.Logger):  # type: ignore[misc]
     """Tracks a Lightning training: ``Trainer(logger=SynodLogger(experiment="mnist"))``.
 
     Rank 0 logs the hyperparameters and metrics. Another rank adds its traceback if it fails. The run ends with each
-    ``fit``, ``validate`` or ``test``, and a later one reopens it. So does logging to `run`, until `SyncRun.finish` or
-    the end of the process. Another ``fit`` from step 0 starts a new run.
+    ``fit``, ``validate`` or ``test``, and a later one reopens it. If it is complete, so does logging to `run`, until
+    `SyncRun.finish` or the end of the process. Another ``fit`` from step 0 starts a new run.
 
     ``fit(ckpt_path=...)`` continues the run with ``key``, or else the run that wrote the checkpoint, and removes the
     points of the steps that it repeats. If the checkpoint's run is complete or in another experiment, a new run starts.

@@ -146,7 +146,7 @@ class TrainerRun:
         self.finish()
 
     def _start(self, step: int | None, *, reopen: bool = False, **overrides: Any) -> SyncRun:
-        """Start an attempt. All those of one run share a `SyncRun`, which reopens the run if it is logged to."""
+        """Start an attempt. All those of one run share a `SyncRun`, which reopens a complete run for logging."""
         run, last = self._start_attempt(step, reopen, overrides), self._last_run
         if last is not None:
             if (before := _owner(last)) and (owner := _owner(run)):
@@ -215,7 +215,11 @@ class TrainerRun:
         """End the run, or on another rank leave it."""
         if (run := self._run) is not None:
             self._run, self._last_run = None, run
+            # After a failure, a requeued job may have the run, and logging must not take it from that job.
+            reopen, run._reopen = run._reopen, None
             run.finish(error)
+            if error is None and not ((owner := _owner(run)) and owner.unfinished):
+                run._reopen = reopen
 
 
 def _owner(run: SyncRun | None) -> Owner | None:

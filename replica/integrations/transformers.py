@@ -25,8 +25,8 @@ class SynodCallback(TrainerCallback):  # type: ignore[misc]
 
     Rank 0 logs the training arguments, the configurations as ``model.*`` and ``peft.*``, and the metrics under the
     trainer's names. Another rank adds its traceback if it fails. The run ends with each ``train``, ``evaluate`` or
-    ``predict``, and a later one reopens it. So does logging to `run`, until `SyncRun.finish` or the end of the process.
-    Another ``train`` from step 0, such as the next trial, starts a new run.
+    ``predict``, and a later one reopens it. If it is complete, so does logging to `run`, until `SyncRun.finish` or the
+    end of the process. Another ``train`` from step 0, such as the next trial, starts a new run.
     The trainer does not report exceptions: after one that the program catches, the run becomes ``FAILED`` at
     `SyncRun.finish` or at the end of the process.
 

@@ -8,7 +8,7 @@ import pytest
 
 import synod
 from replica.integrations.trainer_run import TrainerRun
-from replica.metadata import WrongState
+from replica.metadata import RunLost, WrongState
 from replica.metadata.tracking import recorder
 from tests.unit.metadata.tracking.test_requeue import PREEMPTED, job, local_store  # noqa: F401 - fixtures
 
@@ -89,6 +89,23 @@ def test_logging_after_the_training_reopens_the_run(job, new_tracker, tmp_path):
     assert synod.download(run, "report.txt").read_text() == "report"
 
 
+@pytest.mark.parametrize("first_job", ["failed", "lost"])
+def test_logging_after_the_training_does_not_take_the_run_from_a_requeued_job(job, new_tracker, first_job):
+    (first := new_tracker()).begin_training(0)
+    if first_job == "failed":
+        first.finish(PREEMPTED)
+    (second := new_tracker()).begin_training(1)
+    if first_job == "lost":
+        first.end_training()
+        with pytest.raises(RunLost):
+            first.finish()
+    with pytest.raises(WrongState):
+        first.run.log({"late": 1.0})
+    second.end_training()
+    second.finish()
+    assert job.run.state == "COMPLETE"
+
+
 def test_the_run_of_an_earlier_fold_takes_nothing_more(new_tracker):
     first = (tracker := train(new_tracker())).run
     assert train(tracker).run.id != first.id
@@ -106,8 +123,6 @@ def test_only_a_training_completes_a_run_whose_training_has_failed(job, new_trac
     gc.collect()
     assert error() is None  # its frames would hold the model's tensors
     evaluate(tracker)
-    tracker.run.log_artifact(b"batch", "batch.txt")
-    tracker.run.finish()
     assert (job.run.state, job.run.error) == ("FAILED", "OutOfMemory: no memory")
     assert "OutOfMemory" in job.md.tags(job.run)["synod.traceback"]
     train(tracker, first=2)
