@@ -100,6 +100,8 @@ def test_the_next_benchmark_removes_what_a_killed_one_left(tmp_path, driver):
         kept = Cluster.create(tmp_path / "kept", replicas=1, base_port=0, driver=layout.driver, image=layout.image)
         kept.up(wait=False)
         try:
+            (running,) = first.glob(".data-*/*/cluster")
+            Cluster.open(running).wait_ready(timeout_s=TIMEOUT_S)  # a replica that is starting needs its directory
             assert list(remove_leftovers()) == [], "a live run is no leftover"
             os.killpg(process.pid, signal.SIGKILL)
             process.wait()

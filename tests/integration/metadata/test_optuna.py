@@ -53,17 +53,16 @@ class TestStorage(testing.StorageTestCase):  # type: ignore[misc,name-defined]
 @pytest.fixture(scope="module")
 def killing(cluster: Cluster) -> Iterator[None]:
     """The leader is killed every few seconds, from the first test that wants it on."""
-    stop = threading.Event()
-    killed: list[int] = []
+    stop, killed = threading.Event(), threading.Event()
     broken: list[BaseException] = []
 
     def kill() -> None:
         try:
-            while not stop.wait(SECONDS_BETWEEN_KILLS):
+            while not stop.wait(SECONDS_BETWEEN_KILLS if killed.is_set() else 0.05):
                 leader = cluster.leader()
                 if leader is not None:
                     cluster.kill(leader)
-                    killed.append(leader)
+                    killed.set()
                     cluster.restart(leader)
         except BaseException as error:
             broken.append(error)
@@ -71,10 +70,12 @@ def killing(cluster: Cluster) -> Iterator[None]:
 
     thread = threading.Thread(target=kill)
     thread.start()
-    yield
-    stop.set()
-    thread.join()
-    assert killed
+    try:
+        assert killed.wait(120), broken  # so that a process that runs only one of the tests sees a kill too
+        yield
+    finally:
+        stop.set()
+        thread.join()
     assert not broken
 
 
