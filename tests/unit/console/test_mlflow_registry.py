@@ -97,6 +97,32 @@ async def test_a_native_model_is_a_registered_model(api, tmp_path, monkeypatch):
     assert (await api.version("net"))["version"] == "2"
 
 
+async def test_a_native_alias_is_not_mistaken_for_the_latest_version(api):
+    await api.model("m", 2)
+    await api.md.alias("m@Latest", 1)
+    for alias, number in {"Latest": "1", "latest": "2", "LATEST": "2"}.items():
+        assert (await api("GET", "registered-models/alias", name="m", alias=alias))["version"] == number
+
+
+async def test_the_source_of_a_native_version_can_be_registered_with_its_run(api, tmp_path, monkeypatch):
+    monkeypatch.setenv("SYNOD_ARTIFACTS", api.root.uri)
+    await api.md.define_type("Train", kind="execution")
+    async with api.md.execution("Train") as run:
+        for content in "12":
+            (tmp_path / "net.pt").write_text(content)
+            await run.log_model(tmp_path / "net.pt", "net")
+    version = await api("GET", "model-versions/get", name="net", version="1")
+    await api.model("prod")
+    fields = {"name": "prod", "source": version["source"]}
+    other = (await api.run())["run_id"]
+    assert await api.error("POST", "model-versions/create", **fields, run_id=other) == "INVALID_PARAMETER_VALUE"
+    copy = await api.version(**fields, run_id=version["run_id"])
+    assert (copy["source"], copy["run_id"]) == (version["source"], version["run_id"])
+    await api("DELETE", "model-versions/delete", name="net", version="1")
+    assert await api("GET", "model-versions/get-download-uri", name="prod", version="1") == version["source"]
+    assert fetch_files(await api.md.resolve("prod"), tmp_path / "out", None).read_text() == "1"
+
+
 async def test_version_numbers_are_distinct_under_concurrency_and_never_reused(api):
     await api.model("m")
     stores = [MlflowStore(api.md, api.root.uri) for _ in range(4)]

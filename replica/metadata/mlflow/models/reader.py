@@ -15,7 +15,7 @@ from replica.metadata.mlflow.models import mapping
 from replica.metadata.mlflow.models.entities import Alias, ModelVersion, RegisteredModel
 from replica.metadata.mlflow.models.locations import Locations
 from replica.metadata.mlflow.models.mapping import VersionDetails
-from replica.metadata.model import ARCHIVED, DESCRIPTION_TAG, PUBLISHED, PURGED, Artifact, Asset, Execution
+from replica.metadata.model import ARCHIVED, DESCRIPTION_TAG, MODEL_TYPE, PUBLISHED, PURGED, Artifact, Asset, Execution
 from replica.metadata.storage.file_paths import parse_path
 from replica.metadata.storage.keys import EdgeCode
 
@@ -55,12 +55,13 @@ class RegistryReader:
         asset, ids = await asyncio.gather(
             self.asset(name, revision), self._backend.reader.ids_at([self._keys.alias(f"{name}@{alias}")], revision)
         )
-        if alias.lower() == LATEST:
+        found = [each for each in await self._artifacts(ids, revision) if each.asset == asset.id]
+        if not found and alias.lower() == LATEST:  # the native API can set an alias such as "Latest"
             last = await self._artifacts([asset.last_id], revision)
             newest = last[0] if last else await self._assets.newest(asset.id, {PUBLISHED, ARCHIVED}, revision)
             if not (found := [newest] if newest else []):
                 raise not_found(f"Latest version not found for model {name}.")
-        elif not (found := [each for each in await self._artifacts(ids, revision) if each.asset == asset.id]):
+        elif not found:
             raise invalid(f"Registered model alias {alias} not found.")
         return (await self._with_aliases(asset, found, revision))[0]
 
@@ -79,6 +80,14 @@ class RegistryReader:
             if run is None or not await self.is_output(version, int(run.value), revision):
                 return self.locations.to_mlflow(version.uri)
         return uri
+
+    async def output_at(self, run: Execution, uri: str, revision: int) -> Artifact | None:
+        """Return a version of a run whose files MLflow's clients download from a URI."""
+        for each in await self._backend.reader.neighbours(run, EdgeCode.OUTPUTS, revision, Artifact):
+            is_version = each.type == MODEL_TYPE and each.state in {PUBLISHED, ARCHIVED}
+            if is_version and self.locations.to_mlflow(each.uri) == uri:
+                return each
+        return None
 
     async def is_output(self, version: Artifact, run: int, revision: int) -> bool:
         """Return True if a version was registered from a run."""

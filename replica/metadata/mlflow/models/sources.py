@@ -1,7 +1,7 @@
 """Validation and resolution of the source of a new model version.
 
 A client that can read a version can download its source. A source in the artifact root or on the server's disk must
-therefore lie in the artifacts of the run or logged model that the request names.
+therefore lie in the artifacts of the run or logged model that the request names, or be a version of that run.
 """
 
 from __future__ import annotations
@@ -85,6 +85,9 @@ class SourceResolver:
                     await self._logged.output_uri(await self._runs.resolve(run_id, revision), inner, revision) or files
                 )
         elif owner and not _contains(owner, uri):
+            run = None if model_id else await self._runs.resolve(run_id, revision)
+            if run and (original := await self._reader.output_at(run, uri, revision)):  # from the native `log_model`
+                return Source(uri, uri, original.uri, run_id, "", original=original)
             raise _refuse(uri, "it must lie in the artifacts of the run or logged model that the request names")
         if self._locations.escapes(files):
             raise _refuse(uri, "a symbolic link leads out of the artifact root")
