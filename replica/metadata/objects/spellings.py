@@ -15,6 +15,9 @@ from replica.metadata.model import SPELLING_TAG_PREFIX, AnyObject
 _NUMBER: Final = re.compile(r"[+-]?(?:(?:0|[1-9][0-9]*)(\.[0-9]*)?|(\.[0-9]+))([eE][+-]?[0-9]{1,3})?")
 NUMBER_CHARACTERS_MAX: Final = 64
 
+_HASH: Final = re.compile(r"(?=.{7})[0-9]+e[0-9]+")
+"""An abbreviated hash, such as that of a Git commit, that happens to spell a number."""
+
 _MLFLOW_RUN_ID: Final = re.compile(r"[0-9a-f]{32}")
 
 
@@ -48,7 +51,7 @@ def logged_text(name: str, value: Any, tags: Mapping[str, str]) -> Any:
 class TextColumns:
     """Decides which parameters of a table are labels, and so keep their text. Add all rows before converting any.
 
-    A column holds labels if some of its values are text, or if different labels have become the same number.
+    A column holds labels if some of its values are text or hashes, or if different labels have become the same number.
     """
 
     def __init__(self) -> None:
@@ -63,7 +66,9 @@ class TextColumns:
             if isinstance(value, str):
                 self._with_text.add(name)
             elif isinstance(value, float) and SPELLING_TAG_PREFIX + name in tags:
-                self._spelled[name, value].add(logged_text(name, value, tags))
+                self._spelled[name, value].add(text := logged_text(name, value, tags))
+                if _HASH.fullmatch(text):
+                    self._with_text.add(name)
             elif isinstance(value, float):
                 self._plain[name].add(value)
 

@@ -30,7 +30,7 @@ from replica.metadata.query.plan import (
     normalize_filter,
     parse_orders,
 )
-from replica.metadata.query.suggestions import check_order
+from replica.metadata.query.suggestions import check_order, warn_of_mlflow_terms
 from replica.metadata.query.syntax import Field, conjuncts, join, required_conditions
 from replica.metadata.results import Page
 
@@ -205,6 +205,7 @@ class Finder:
             return kinds.pop() if len(kinds) == 1 else None
 
         check_types(node, source, type_of_field)
+        warn_of_mlflow_terms(node)
         orders = parse_orders(order_by, types)
         for order, _ in orders:
             type_of_field(order)

@@ -1,4 +1,4 @@
-"""Rejects a query whose sort field no object has, and suggests similar names."""
+"""Rejects a sort field that no object has, warns of conditions that none can meet, and suggests what was meant."""
 
 from __future__ import annotations
 
@@ -8,10 +8,11 @@ from typing import Any, Final
 
 import msgspec
 
-from replica.metadata.errors import FilterError
+from replica.metadata.errors import FilterError, logger
 from replica.metadata.metrics.rows import TailReader
-from replica.metadata.model import AnyObject
+from replica.metadata.model import CANCELED, COMPLETE, FAILED, RUNNING, AnyObject
 from replica.metadata.query.plan import QueryPlan
+from replica.metadata.query.syntax import Node, conditions_in
 from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.database import Database
 from replica.metadata.storage.keys import type_number, type_range
@@ -22,6 +23,22 @@ NAMES_MAX: Final = 50_000
 """Maximum number of names that are compared with the unknown one."""
 
 SHOWN_MAX: Final = 5
+
+_STATES: Final = {"FINISHED": COMPLETE, "KILLED": CANCELED, "CANCELLED": CANCELED, "COMPLETED": COMPLETE} | {
+    state: state for state in (RUNNING, COMPLETE, FAILED, CANCELED)
+}
+"""The states of a run, by MLflow's names and other common spellings in upper case."""
+
+
+def warn_of_mlflow_terms(node: Node | None) -> None:
+    """Log a warning for each state or tag in a filter that runs have only in another spelling."""
+    for each in conditions_in(node):
+        if (each.field.entity, each.field.key) == ("tags", "mlflow.runName"):
+            logger.warning("the tag mlflow.runName exists only in MLflow's API: use the field name in this filter")
+        elif (each.field.entity, each.field.key) == ("", "state") and not each.operator.endswith("LIKE"):
+            for given in each.constants:
+                if (state := _STATES.get(given.upper(), given)) != given:
+                    logger.warning("no run has the state %r: use %r in this filter", given, state)
 
 
 async def check_order(

@@ -63,6 +63,27 @@ async def test_a_frame_keeps_labels_and_converts_numbers(console, ids):
     assert (await console.md.params(ids["a"]))["python"] == 3.1
 
 
+async def test_a_hash_that_spells_a_number_keeps_its_text_when_it_is_alone(console, ids):
+    pytest.importorskip("pandas")
+    (row,) = (await console.md.runs(filter="name = 'a'")).to_dict("records")
+    assert (row["params.commit"], row["params.lr"]) == ("1234e56", 1e-5)
+
+
+@pytest.mark.parametrize(
+    ("source", "advice"),
+    [
+        ("state = 'FINISHED'", "use 'COMPLETE'"),
+        ("state NOT IN ('FAILED', 'KILLED')", "use 'CANCELED'"),
+        ("state != 'failed'", "use 'FAILED'"),
+        ("tags.mlflow.runName = 'a'", "use the field name"),
+        ("state = 'COMPLETE' AND tags.state = 'FINISHED'", ""),
+    ],
+)
+async def test_a_native_filter_in_the_terms_of_mlflow_gets_a_warning(console, ids, caplog, source, advice):
+    await console.md.find(kind="execution", filter=source)
+    assert advice in caplog.text if advice else not caplog.text
+
+
 async def test_a_number_that_was_logged_as_one_stays_beside_text(console):
     pytest.importorskip("pandas")
     for value in (0.5, "sqrt"):
