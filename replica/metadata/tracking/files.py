@@ -13,7 +13,7 @@ import msgspec
 
 from replica.metadata.errors import InvalidValue
 from replica.metadata.lifecycle.records import Header
-from replica.metadata.model import Artifact
+from replica.metadata.model import PURGED, Artifact
 from replica.metadata.properties import validate_name
 from replica.metadata.storage.artifact_root import RootAccess
 from replica.metadata.storage.file_paths import STORES, UNASSIGNED, parse_path, prefix_tag, upload_directory
@@ -157,8 +157,12 @@ def fetch_files(
                 locations=sources,
             )
         except NoData as error:
+            if isinstance(found, Artifact) and found.state == PURGED:
+                raise NoData(
+                    f"{label} has no files: it was purged, by keep= or a deletion. Use another version"
+                ) from None
             if not uri:
-                raise
+                raise NoData(f"{label} has no files: it was recorded without a URI") from None
             raise NoData(f"{error}. If the artifact root has moved, run `synod md relocate OLD NEW`") from None
 
 

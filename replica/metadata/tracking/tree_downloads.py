@@ -18,9 +18,19 @@ from replica.metadata.errors import NotFound
 from replica.metadata.identifiers import PROXY
 from replica.metadata.lifecycle.run_directories import read_run_directory
 from replica.metadata.lifecycle.stored_runs import StoredRuns
-from replica.metadata.model import DETAILS_PROPERTY, FILE_TYPE, AnyObject, Artifact, Execution
+from replica.metadata.model import (
+    DETAILS_PROPERTY,
+    FILE_TYPE,
+    LOGGED_MODEL_TYPE,
+    MODEL_TYPE,
+    PURGED,
+    AnyObject,
+    Artifact,
+    Execution,
+)
 from replica.metadata.objects.file_registry import MANIFEST, lists_files, path_of
 from replica.metadata.space.released import read_deleted
+from replica.metadata.storage.keys import EdgeCode
 
 if TYPE_CHECKING:
     from replica.datasets.content.manifest import File
@@ -66,7 +76,15 @@ class TreeSelector:
             if path in files:  # a later file or directory hides it in the tree
                 return files[path]
         known = ", ".join(list(files)[:20]) or "none"
-        raise NotFound(f"{run.label} has no file called {name!r} (available: {known})")
+        hint = await self._models_hint(run)
+        raise NotFound(f"{run.label} has no file called {name!r} (available: {known}){hint}")
+
+    async def _models_hint(self, run: AnyObject) -> str:
+        """Name a run's last models, which are not in its tree."""
+        outputs = await self._backend.reader.neighbours(run, EdgeCode.OUTPUTS, self._revision, Artifact)
+        models = [each for each in outputs if each.type in {MODEL_TYPE, LOGGED_MODEL_TYPE} and each.state != PURGED]
+        refs = ", ".join(repr(each.name if each.type == MODEL_TYPE else each.id) for each in models[-20:])
+        return refs and f". Download its models by their own names or ids: {refs}"
 
     async def of_artifact(self, artifact: Artifact) -> Artifact | TreeSelection:
         """Select an artifact's files. A version without a manifest has whatever its run has at its source."""

@@ -52,6 +52,16 @@ def test_one_call_sets_and_moves_an_alias(tmp_path):
             synod.set_alias(alias, version)
 
 
+def test_a_download_that_finds_no_files_says_why():
+    with synod.start_run() as run:
+        for _ in range(2):
+            run.log_model("checkpoint.pt", name="pruned", keep=1)
+    with pytest.raises(synod.ContentError, match="pruned@1 has no files: it was purged"):
+        synod.download("pruned@1")
+    with pytest.raises(synod.NotFound, match=r"Download its models .*: 'pruned@2'(?!,)"):
+        synod.download(run, "pruned")
+
+
 def test_a_run_is_downloaded_from_its_own_store(endpoints, monkeypatch):
     monkeypatch.setenv("SYNOD_ENDPOINTS", "memory:")
     with synod.start_run(endpoints=endpoints, prefix="team/") as run:
