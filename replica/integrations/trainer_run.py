@@ -58,6 +58,8 @@ class TrainerRun:
         self.rank = 0
         self._run: SyncRun | None = None
         self._last_run: SyncRun | None = None
+        self._early_run: SyncRun | None = None
+        """What the program got before a checkpoint named the run. It stands for that run once it has started."""
         self._trainings = 0
         self._has_begun = False
         self._is_adopted = False
@@ -74,7 +76,7 @@ class TrainerRun:
 
     def __getstate__(self) -> dict[str, Any]:
         """A spawned process starts or joins the run itself."""
-        return vars(self) | {"_run": None, "_last_run": None}
+        return vars(self) | {"_run": None, "_last_run": None, "_early_run": None}
 
     @property
     def run(self) -> SyncRun:
@@ -108,6 +110,14 @@ class TrainerRun:
             self.finish()
             if self._last_run is not None:
                 self._last_run._reopen = None
+                if self._is_adopted and not self._has_begun and not self.rank:
+                    self._early_run = self._last_run
+                    logger.warning(
+                        "the run %s was started before the checkpoint named the run to continue. It stays as a "
+                        "separate run, with what was logged so far. To avoid that, pass key=, or do not use the run "
+                        "before the training",
+                        self._early_run.ref,
+                    )
             self._last_run, self._logged = None, {}
 
     def begin_training(self, step: int, logged: Mapping[str, Any] | None = None) -> None:
@@ -152,6 +162,8 @@ class TrainerRun:
             if (before := _owner(last)) and (owner := _owner(run)):
                 owner.unfinished = before.unfinished
             run = last._continue_as(run)
+        elif self._early_run is not None:
+            run, self._early_run = self._early_run._continue_as(run), None
         if owner := _owner(run):
             owner.recorder.replay = self._replay
         run._reopen = self.live_run

@@ -106,6 +106,18 @@ def test_logging_after_the_training_does_not_take_the_run_from_a_requeued_job(jo
     assert job.run.state == "COMPLETE"
 
 
+def test_a_run_that_was_read_before_a_resumed_training_follows_the_checkpoint(job, new_tracker, caplog):
+    saved = train(new_tracker(key=None), PREEMPTED).identity
+    resumed = job.run.id
+    early = (tracker := new_tracker(key=None)).run
+    tracker.select(saved, resumes=True)
+    assert "pass key=" in caplog.text
+    train(tracker, first=2)
+    early.log({"test": 1.0})
+    early.finish()
+    assert (early.id, [point.value for point in job.md.metric(resumed, "test")]) == (resumed, [1])
+
+
 def test_the_run_of_an_earlier_fold_takes_nothing_more(new_tracker):
     first = (tracker := train(new_tracker())).run
     assert train(tracker).run.id != first.id
