@@ -130,6 +130,22 @@ def test_a_link_to_a_run_is_the_same_run(md, tmp_path):
     assert [run.name for run in md.find("synod.run")] == ["run-5"]
 
 
+def test_a_renamed_directory_is_reported(md, tmp_path):
+    def write(name):
+        writer = pytest.importorskip("tensorboard.summary").Writer(str(tmp_path / "logs" / name))
+        writer.add_scalar("loss", 1.0, 0)
+        writer.close()
+
+    write("group/old")
+    assert not run_import(md, tmp_path / "logs").conflicts
+    (tmp_path / "logs/group/old").rename(tmp_path / "logs/new")
+    write("other")
+    for dry_run in (True, False):
+        (conflict,) = run_import(md, tmp_path / "logs", dry_run=dry_run).conflicts
+        assert conflict.startswith("'new' begins with the same event file as synod.run:group/old")
+    assert not run_import(md, tmp_path / "logs").conflicts
+
+
 def test_an_import_follows_files_that_grow_and_is_interrupted(md, logs, written):
     for directory in logs.glob("*/*"):
         if directory.name != "restarted":

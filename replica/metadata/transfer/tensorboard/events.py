@@ -65,6 +65,8 @@ class RunEvents:
     def __init__(self, files: list[Path], scratch: Path) -> None:
         self.identity = ""
         """The same however the run continues, while its directory keeps its name. Empty if it has no event."""
+        self.first_event = ""
+        """The part of `identity` that follows the directory's name."""
         self.count = self.first_ms = self.last_ms = 0
         self.restarts: list[int] = []
         """The step of each."""
@@ -88,7 +90,8 @@ class RunEvents:
             except (DecodeError, ValueError, OverflowError):
                 self.left_out["records that are no events"] += 1
                 continue
-            self.identity = self.identity or f"{file.parent.resolve().name}/{file.name}/{event.wall_time!r}"
+            self.first_event = self.first_event or f"{file.name}/{event.wall_time!r}"
+            self.identity = self.identity or f"{file.parent.resolve().name}/{self.first_event}"
             self.count += 1
             self.first_ms, self.last_ms = self.first_ms or time_ms, max(self.last_ms, time_ms)
             self._add_event(event, time_ms)

@@ -55,10 +55,10 @@ async def import_tensorboard(
 ) -> ImportReport:
     """Import scalars, hyperparameters, images and histograms. Each directory with event files becomes a run.
 
-    A repeated import adds what is new, also if a run's directory has moved; under another name it is another run. It
-    leaves runs alone that are deleted or running here. A restart with ``purge_step=`` discards the steps that it
-    repeats; without it both values stay. A file is read up to its first incomplete or damaged record. The report counts
-    all that is left out.
+    A repeated import adds what is new, also if a run's directory has moved; under another name it is another run, and
+    is reported as a conflict. It leaves runs alone that are deleted or running here. A restart with ``purge_step=``
+    discards the steps that it repeats; without it both values stay. A file is read up to its first incomplete or
+    damaged record. The report counts all that is left out.
 
     Args:
         experiment: of new runs; by default the directory's name.
@@ -74,14 +74,39 @@ async def import_tensorboard(
     if not (runs := await asyncio.to_thread(list, find_runs(root))):
         raise InvalidValue(f"there are no event files (events.out.tfevents.*) in or below {root}")
     experiment = validate_name("the name of an experiment", root.name if experiment is None else experiment)
+    earlier = _EarlierImports(metadata)
     for files in runs:
         with tempfile.TemporaryDirectory(prefix="synod-") as scratch:
             events = await asyncio.to_thread(RunEvents, files, Path(scratch))
             report.left_out += events.left_out
             name = root.name if files[0].parent == root else files[0].parent.relative_to(root).as_posix()
             if events.identity:
-                await _RunImport(metadata, events, report, artifacts).run(name, experiment)
+                await _RunImport(metadata, events, report, artifacts).run(name, experiment, earlier)
     return report
+
+
+class _EarlierImports:
+    """The runs of earlier imports. They are listed once, and only if a directory is new."""
+
+    def __init__(self, metadata: AsyncMetadata) -> None:
+        self._metadata = metadata
+        self._by_start: dict[int, list[AnyObject]] | None = None
+
+    async def find_renamed(self, events: RunEvents) -> AnyObject | None:
+        """Return a run that had the same first event in a directory of another name."""
+        if self._by_start is None:
+            self._by_start, token = {}, None
+            imported = f"custom.`{EVENTS_PROPERTY}` IS NOT NULL"
+            while page := await self._metadata.find(filter=imported, kind="execution", limit=1000, page=token):
+                for run in page:
+                    self._by_start.setdefault(run.create_time_ms, []).append(run)
+                if not (token := page.next):
+                    break
+        for run in self._by_start.get(events.first_ms, ()):
+            directory = (run.name or "").rpartition("/")[2]
+            if run.external_id == _external_id(f"{directory}/{events.first_event}") and not is_deleted(run):
+                return run
+        return None
 
 
 class _RunImport:
@@ -89,11 +114,16 @@ class _RunImport:
         self._metadata, self._backend = metadata, metadata.backend
         self._events, self._report, self._artifacts = events, report, artifacts
 
-    async def run(self, name: str, experiment: str) -> None:
+    async def run(self, name: str, experiment: str, earlier: _EarlierImports) -> None:
         events, report = self._events, self._report
-        external_id = external_id_for("\0tensorboard", events.identity.encode(errors="replace").decode())
+        external_id = _external_id(events.identity)
         run, _ = await find_run(self._backend, external_id)
         (report.added if run is None else report.there)["runs"] += 1
+        if run is None and (original := await earlier.find_renamed(events)):
+            report.conflicts.append(
+                f"{name!r} begins with the same event file as {original.label} (#{original.id}), and becomes another "
+                "run. If the directory was renamed, delete the earlier run"
+            )
         seen = {} if run is None else run.custom
         if seen.get(EVENTS_PROPERTY, 0) >= events.count:
             return
@@ -182,6 +212,10 @@ class _RunImport:
             await write_media(backend, txn, header.id, copy.name, copy.step, **fields)
 
         await backend.db.transact("log artifact", build, prefetch=run_keys(backend, header.id))
+
+
+def _external_id(identity: str) -> str:
+    return external_id_for("\0tensorboard", identity.encode(errors="replace").decode())
 
 
 def _key(point: Point) -> tuple[int, str, int]:
