@@ -37,7 +37,8 @@ class SynodCallback(TrainerCallback):  # type: ignore[misc]
 
     Args:
         name: the run's name; by default the training argument ``run_name``.
-        checkpoints: the name of a model. Each checkpoint's directory becomes its next version.
+        checkpoints: the name of a model. Each checkpoint's directory becomes its next version. With
+            ``load_best_model_at_end``, the best one is stored again at the end, unless it is the latest.
         keep: purge all but this many of the run's checkpoints, the latest.
         options: those of `synod.start_run`, such as ``experiment``, ``key``, ``tags`` and ``capture_output``; not
             ``resume`` or ``rank``.
@@ -48,6 +49,7 @@ class SynodCallback(TrainerCallback):  # type: ignore[misc]
     ) -> None:
         self._tracker = TrainerRun(checkpoints, keep, {"name": name, **options})
         self._is_training = self._reports_failure = False
+        self._saved_step: int | None = None
 
     @property
     def run(self) -> SyncRun:
@@ -68,7 +70,7 @@ class SynodCallback(TrainerCallback):  # type: ignore[misc]
             tracker.finish(RuntimeError("the trainer began again before it had finished"))
             if state.is_hyper_param_search:
                 tracker.end_training()
-        self._is_training = True
+        self._is_training, self._saved_step = True, None
         tracker.select(state.stateful_callbacks.get(CHECKPOINT_ENTRY), resumes=step > 0)
         # The trainer logs a step before it saves it.
         logged = {name: value for entry in state.log_history if entry["step"] == step for name, value in entry.items()}
@@ -102,11 +104,17 @@ class SynodCallback(TrainerCallback):  # type: ignore[misc]
             trials = Path(args.output_dir).glob(f"*/{name}") if state.is_hyper_param_search else ()
             path = max(trials, key=lambda each: each.stat().st_mtime, default=Path(args.output_dir, name))
             self._tracker.log_checkpoint(path, state.global_step)
+            self._saved_step = state.global_step
 
-    def on_train_end(self, *_: Any, **__: Any) -> None:
-        """Complete the run."""
+    def on_train_end(self, args: Any, state: Any, *_: Any, **__: Any) -> None:
+        """Complete the run. If the trainer has gone back to its best checkpoint, that becomes the latest version."""
         if self._is_training:
             self._is_training = False
+            best = state.best_model_checkpoint if args.load_best_model_at_end else None
+            if best and self._tracker.checkpoints is not None and not self._tracker.rank:
+                step = int(best.rpartition("-")[2])
+                if step != self._saved_step:
+                    self._tracker.log_checkpoint(best, step)
             self._tracker.end_training()
             self._tracker.finish()
 

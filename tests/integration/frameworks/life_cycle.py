@@ -169,6 +169,29 @@ def check_the_trainer_of_transformers():
     assert state(callback.run) == "FAILED"
 
 
+def check_that_the_best_model_is_the_latest_if_the_trainer_loads_it():
+    config = transformers.BertConfig(
+        vocab_size=9, hidden_size=4, num_hidden_layers=1, num_attention_heads=1, intermediate_size=4
+    )
+    rows = [{"input_ids": torch.randint(9, (4,)), "labels": number % 2} for number in range(8)]
+    each_step = {"eval_strategy": "steps", "eval_steps": 1, "save_steps": 1, "learning_rate": 0.1}
+    best = {"load_best_model_at_end": True, "metric_for_best_model": "score"}
+    arguments = transformers.TrainingArguments("best", max_steps=3, use_cpu=True, **each_step, **best)
+    for name, scores, stored in (("first", [3, 2, 1], [3, 1]), ("last", [1, 2, 3], [2, 3])):
+        model = transformers.BertForSequenceClassification(config)
+        transformers.Trainer(
+            model,
+            arguments,
+            train_dataset=rows,
+            eval_dataset=rows,
+            compute_metrics=lambda _, scores=scores: {"score": scores.pop(0)},
+            callbacks=[SynodCallback(checkpoints=name, keep=2)],
+        ).train()
+        assert [each.custom["step"] for each in md.versions(name) if each.state == "PUBLISHED"] == stored
+        served = transformers.BertForSequenceClassification.from_pretrained(synod.download(name))
+        assert torch.equal(served.classifier.weight, model.classifier.weight)
+
+
 with pytest.raises(TypeError, match="experimnet"):
     SynodLogger(experimnet="typo")
 check_ranks_that_lightning_starts_itself()
@@ -180,3 +203,4 @@ check_a_tuner_before_a_fit_and_logging_after_it()
 check_evaluations_of_a_failed_fit()
 check_sigterm()
 check_the_trainer_of_transformers()
+check_that_the_best_model_is_the_latest_if_the_trainer_loads_it()
