@@ -103,6 +103,8 @@ def inspect(
     elif isinstance(data, str) and re.fullmatch(r"\S+@(latest|[\d.]+)", data):
         raise InspectionError(f"to read {data}, give its store as metadata=, or pass md.open({data!r})")
     records, given, wanted = Records.of(data), as_models(models), as_hypotheses(hypotheses)
+    for model in given:
+        records.check_columns(model.name, model.features)
     for each in wanted:
         each.require_records(len(records))
     names = [name for each in wanted for name in each.names]

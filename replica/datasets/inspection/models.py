@@ -53,6 +53,7 @@ class Model:
         tokenizes: ``extract`` builds its input with `Tokenizer.inputs`, and is called in batches of `BATCH_TOKENS`.
         weights: returns a digest of the current weights, which is part of the cache key, so training invalidates it.
         selection: the layers and axes that ``extract`` returns. It is part of the cache key, whatever the version.
+        features: the names of the input columns, if known. A data frame with others gives a warning.
     """
 
     name: str
@@ -66,6 +67,7 @@ class Model:
     behaviour: Behaviour = "activation"
     weights: Callable[[], str] | None = None
     selection: str = ""
+    features: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "tokenizer", Tokenizer.of(self.tokenizer, self.pool))
@@ -313,7 +315,9 @@ def sklearn_model(
         return last @ network.coefs_[-1] + network.intercepts_[-1]
 
     version = version or _version(hashlib.sha256(weights().encode()), {}, encode)
-    return Model(name or type(network).__name__, forward, version, artifact, ablate=ablate, weights=weights)
+    features = tuple(getattr(network, "feature_names_in_", ())) if encode is None else ()
+    name = name or type(network).__name__
+    return Model(name, forward, version, artifact, ablate=ablate, weights=weights, features=features)
 
 
 def _version(state: Any, layers: Mapping[str, str], function: Any, option: Any = None) -> str | None:

@@ -11,6 +11,7 @@ and a second inspection sees the same blocks, which permits caching.
 from __future__ import annotations
 
 import hashlib
+import warnings
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
@@ -61,6 +62,9 @@ class Records:
     """
 
     def __init__(self, values: Any, *, version: str | None = None, artifact: Any = None) -> None:
+        if isinstance(values, str):
+            warnings.warn("the data are one string, so each character is a record: pass a list of texts", stacklevel=2)
+        self._frame_columns = tuple(map(str, getattr(values, "columns", ())))
         if getattr(values, "ndim", 1) > 1:
             values = np.asarray(values)  # tensors and data frames
         elif isinstance(values, np.ndarray) and values.dtype.kind in "OU":
@@ -80,7 +84,9 @@ class Records:
         self._columns: dict[str, Any] = {}
         self.lengths: Array | None = None
         if not isinstance(values, np.ndarray):
-            if not all(isinstance(each, Sequence) for each in values):
+            if (odd := next((n for n, each in enumerate(values) if not isinstance(each, Sequence)), None)) is not None:
+                if any(isinstance(each, str) for each in values):
+                    raise WrongShape(f"record {odd} is {values[odd]!r:.80}: leave out the records that are not texts")
                 raise WrongShape(
                     "records must be texts or sequences; pass numbers as an array whose first dimension is records"
                 )
@@ -114,6 +120,15 @@ class Records:
     def column(self, name: str) -> list[Any]:
         """Return a column of the version in the order of the records, such as ``label_name`` for a hypothesis."""
         return column_values(self._columns, name)
+
+    def check_columns(self, model_name: str, features: tuple[str, ...]) -> None:
+        """Warn if a data frame's columns are not a model's features in their order. Models read them by position."""
+        if features and self._frame_columns and features != self._frame_columns:
+            warnings.warn(
+                f"the model {model_name!r} was fitted on the columns {', '.join(features)}, and reads "
+                f"{', '.join(self._frame_columns)} in their place: pass frame[network.feature_names_in_]",
+                stacklevel=3,
+            )
 
     def __len__(self) -> int:
         return len(self.values)

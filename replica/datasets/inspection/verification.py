@@ -98,6 +98,7 @@ def verify(
     given = [units] if isinstance(units, Finding | int) else list(units)
     findings = [each for each in given if isinstance(each, Finding)]
     records = Records.of(data)
+    records.check_columns(model.name, model.features)
     hypotheses = None if hypotheses is None else as_hypotheses(hypotheses)
     for each in hypotheses or ():
         each.require_records(len(records))

@@ -13,6 +13,7 @@ from replica.datasets.inspection import (
     onnx_model,
     sklearn_model,
     torch_model,
+    verify,
 )
 from replica.datasets.inspection.layers import resolve
 
@@ -157,3 +158,16 @@ def test_a_given_version_does_not_keep_the_cached_layers_and_axes(tmp_path):
         model = torch_model(module, [layer], version="1")
         found = inspect(model, POINTS, annotated({"right": POINTS[:, 0] > 0}), "correlation", cache=tmp_path)
         assert len(found.sheets[0].score) == units
+
+
+def test_a_frame_with_other_columns_than_a_network_was_fitted_on_gives_a_warning():
+    frame = pytest.importorskip("pandas").DataFrame(POINTS, columns=list("abc"))
+    network = SimpleNamespace(
+        coefs_=[np.eye(3)] * 2, intercepts_=[np.zeros(3)] * 2, activation="relu", feature_names_in_=frame.columns
+    )
+    model, labels = sklearn_model(network), annotated({"right": POINTS[:, 0] > 0})
+    inspect(model, frame, labels, "correlation")
+    with pytest.warns(UserWarning, match="fitted on the columns a, b, c"):
+        inspect(model, frame[list("cba")], labels, "correlation")
+    with pytest.warns(UserWarning, match="fitted on the columns a, b, c"):
+        verify(model, frame[list("cba")], [0], draws=2)

@@ -78,3 +78,14 @@ def test_invalid_data_and_shapes_are_rejected():
         inspect(lambda texts: np.zeros((len(texts), 1, 3)), ["ab"] * 4, words("ab"))
     with pytest.raises(WrongShape, match="inspect a layer with an output per symbol"):
         inspect(lambda texts: np.zeros((len(texts), 3)), ["ab"] * 4, words("ab"))
+
+
+@pytest.mark.parametrize("missing", [None, float("nan")])
+def test_a_missing_text_is_named(missing):
+    with pytest.raises(WrongShape, match=f"record 1 is {missing}: leave"):
+        Records(["a", missing])
+
+
+def test_one_string_gives_a_warning():
+    with pytest.warns(UserWarning, match="each character is a record"):
+        Records("a text")
