@@ -99,7 +99,7 @@ def parse(lines: Iterable[str], names: Sequence[str]) -> tuple[Constraint, ...]:
         TableError: A line is neither a dependency nor a denial constraint, or names an unknown column.
     """
     found: list[Constraint] = []
-    for line in lines:
+    for line in lines.splitlines() if isinstance(lines, str) else lines:
         text = line.strip()
         if not text or text.startswith("#"):
             continue

@@ -69,3 +69,7 @@ def test_an_invalid_constraint_is_quoted_in_the_error(line, message):
     with pytest.raises(TableError, match=message) as refused:
         parse([line], TABLE.names)
     assert line in str(refused.value)
+
+
+def test_one_string_is_read_by_lines():
+    assert parse("zip -> city\ncity -> zip", TABLE.names) == parse(["zip -> city", "city -> zip"], TABLE.names)
