@@ -10,7 +10,7 @@ import pyarrow.compute as pc
 import pyarrow.dataset as ds
 import pyarrow.parquet as pq
 
-from replica.datasets.content.errors import ContentError
+from replica.datasets.content.errors import ContentError, warn_about
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -33,6 +33,7 @@ def _expressions(filters: Any) -> list[Any]:
     if isinstance(filters, pc.Expression):
         return [filters]
     terms = [filters] if isinstance(filters, tuple) else list(filters)
+    _warn_of_string_sets(terms)
     try:
         if all(isinstance(term, tuple) for term in terms):
             return [pq.filters_to_expression([term]) for term in terms]
@@ -41,6 +42,15 @@ def _expressions(filters: Any) -> list[Any]:
         raise ContentError(
             f'filters must be an Arrow expression or a list such as [("city", "==", "Oslo")]: {error}'
         ) from None
+
+
+def _warn_of_string_sets(term: Any) -> None:
+    match term:
+        case (str(name), "in" | "not in", str(text)):
+            warn_about(f"the filter on {name!r}", f"{text!r} is taken as a set of characters: write [{text!r}]")
+        case [*terms]:
+            for each in terms:
+                _warn_of_string_sets(each)
 
 
 def referenced_columns(condition: Any, schema: Any) -> set[str]:

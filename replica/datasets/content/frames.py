@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime as dt
+import json
 from collections.abc import Mapping
 from typing import Any
 
@@ -10,6 +11,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from replica.datasets.content.connectors.json_values import EXACT_INTEGER_MAX
+from replica.datasets.content.connectors.schemas import without_views
 from replica.datasets.content.errors import ContentError
 
 
@@ -19,7 +21,8 @@ def to_arrow_table(data: Any) -> Any:
     try:
         table = _from_pandas(data) if pandas else data if isinstance(data, pa.Table) else pa.table(data)
     except (TypeError, ValueError, OverflowError, pa.ArrowException) as error:
-        problem = "cannot be stored as a table" if pandas else "is neither a frame nor a path"
+        is_frame = pandas or isinstance(data, Mapping) or hasattr(data, "__arrow_c_stream__")
+        problem = "cannot be stored as a table" if is_frame else "is neither a frame nor a path"
         raise ContentError(f"{type(data).__name__} {problem}: {error}") from None
     if not table.num_columns:
         raise ContentError("the frame has no columns")
@@ -31,13 +34,31 @@ def to_arrow_table(data: Any) -> Any:
 
 
 def for_parquet(table: Any) -> Any:
-    """Convert categories of extension types, such as ``pandas.cut`` makes, to text: Arrow's writer aborts on them."""
+    """Convert the categories on which Arrow's writer aborts: views, and extension types as from ``pandas.cut``."""
     for index, column in enumerate(table.columns):
+        if (field := without_views(table.field(index))).type != column.type:
+            table = table.set_column(index, field, column.cast(field.type))
         if pa.types.is_dictionary(column.type) and isinstance(column.type.value_type, pa.BaseExtensionType):
             array = column.combine_chunks()
             names = pa.array([str(each) for each in array.dictionary.to_pandas()], pa.string())
             array = pa.DictionaryArray.from_arrays(array.indices, names, ordered=column.type.ordered)
             table = table.set_column(index, table.field(index).with_type(array.type), [array])
+    return table
+
+
+def periods_as_text(table: Any) -> Any:
+    """Convert the pandas periods of a table or batch to text such as ``2020-01``. Arrow stores them as ordinals."""
+    for index, field in enumerate(table.schema):
+        # Until pandas has registered the extension type, its name is in the field's metadata.
+        name = getattr(field.type, "extension_name", None) or (field.metadata or {}).get(b"ARROW:extension:name")
+        if name in {"pandas.period", b"pandas.period"}:
+            import pandas as pd
+
+            frequency = getattr(field.type, "freq", None)
+            frequency = frequency or json.loads(field.metadata[b"ARROW:extension:metadata"])["freq"]
+            ordinals = table.column(index).cast(pa.int64()).to_pylist()
+            texts = {each: str(pd.Period(ordinal=each, freq=frequency)) for each in set(ordinals) - {None}}
+            table = table.set_column(index, field.name, pa.array(map(texts.get, ordinals), pa.string()))
     return table
 
 

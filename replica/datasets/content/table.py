@@ -13,7 +13,7 @@ import pyarrow.compute as pc
 
 from replica.datasets.content.class_directories import LABEL_TYPES, ClassLabels
 from replica.datasets.content.connectors.registry import FileWarn, connector_class
-from replica.datasets.content.connectors.schemas import conform, make_batch
+from replica.datasets.content.connectors.schemas import conform, make_batch, without_views
 from replica.datasets.content.connectors.type_inference import TYPES
 from replica.datasets.content.errors import NotATable
 from replica.datasets.content.filters import Condition, filter_batch
@@ -50,7 +50,7 @@ class Table:
         fields = [*stored, *(pa.field(name, pa.type_for_alias(kind)) for name, kind in self._partitions.items())]
         self.schema = pa.schema(
             [
-                field.with_type(TYPES[self._types[field.name]]) if field.name in self._types else field
+                field.with_type(TYPES[self._types[field.name]]) if field.name in self._types else without_views(field)
                 for field in fields
             ]
         )

@@ -4,17 +4,24 @@ from __future__ import annotations
 
 import datetime as dt
 import io
+import re
 import zipfile
+import zlib
 from contextlib import suppress
-from typing import Any
+from functools import partial
+from typing import Any, Final
 
 from replica.datasets.content.delimited.detection import SAMPLE_LINES
 from replica.datasets.content.delimited.headers import MISSING, fill_names, find_header
 from replica.datasets.content.errors import NotATable
 from replica.datasets.content.formats import TableFile
 from replica.datasets.content.options import ReadOptions, Warn
+from replica.datasets.content.sheet_size import measure_sheet
 from replica.datasets.non_data_rows import describe_non_data_row
 from replica.extras import extra
+
+_UNCALCULATED: Final = re.compile(rb'<c (?![^<>]*t="str")[^<>]*><f[^<>]*>[^<>]*</f>(?:<v ?/>|<v></v>)?</c>')
+"""A cell of the type ``str`` is left out, because its formula may have given an empty text."""
 
 
 class Sheet:
@@ -27,8 +34,10 @@ class Sheet:
         with file.open() as stream:
             content = io.BytesIO(stream.read())
         if file.meter is not None:
+            declared = 0
             with suppress(zipfile.BadZipFile), zipfile.ZipFile(content) as archive:  # .xls is not compressed
-                file.meter(sum(each.file_size for each in archive.infolist()))
+                file.meter(declared := sum(each.file_size for each in archive.infolist()))
+            file.meter(max(measure_sheet(content.getvalue(), name) - declared, 0))
             content.seek(0)
         try:
             book = CalamineWorkbook.from_filelike(content)
@@ -43,11 +52,13 @@ class Sheet:
             self._values: list[list[Any]] = sheet.to_python()
         except CalamineError as error:
             raise NotATable(f"{file.name} cannot be read as a workbook: {error}") from None
-        self.name = name
+        self.name, self._content = name, content
         self._offset = sheet.start[0] if sheet.start else 0
 
     def header(self, options: ReadOptions, warn: Warn) -> tuple[int, tuple[str, ...]]:
         """Return the index of the first data row, and the column names."""
+        if _has_uncalculated_formulas(self._content):
+            warn("formulas without stored values are read as empty: open and save the workbook in Excel or the like")
         skip = max((options.skip_rows or 0) - self._offset, 0)
         try:
             sample = [[_text(value) for value in row] for row in self._values[skip : skip + SAMPLE_LINES]]
@@ -71,6 +82,17 @@ class Sheet:
         absent = {"", *MISSING}
         cells = (each for row in self._values[start:] for each in enumerate(row))
         return {index for index, value in cells if isinstance(value, str) and value not in absent}
+
+
+def _has_uncalculated_formulas(content: io.BytesIO) -> bool:
+    """Return True if a formula has no result, as in a workbook that openpyxl has saved."""
+    with suppress(zipfile.BadZipFile, zlib.error), zipfile.ZipFile(content) as archive:
+        for name in archive.namelist():
+            if name.startswith("xl/worksheets/") and name.endswith(".xml"):
+                with archive.open(name) as sheet:
+                    if any(map(_UNCALCULATED.search, iter(partial(sheet.read, 1 << 20), b""))):
+                        return True
+    return False
 
 
 def _text(value: Any, *, timed: bool = False) -> str:

@@ -18,6 +18,24 @@ def decode_schema(text: str) -> Any:
     return pa.ipc.read_schema(pa.py_buffer(base64.b64decode(text)))
 
 
+def without_views(field: Any) -> Any:
+    """Replace the string and binary views in a field's type. Polars exports them, and many of Arrow's kernels fail."""
+    kind = field.type
+    if pa.types.is_string_view(kind):
+        kind = pa.large_string()
+    elif pa.types.is_binary_view(kind):
+        kind = pa.large_binary()
+    elif pa.types.is_dictionary(kind):
+        kind = pa.dictionary(kind.index_type, without_views(field.with_type(kind.value_type)).type, kind.ordered)
+    elif pa.types.is_struct(kind):
+        kind = pa.struct(map(without_views, kind))
+    elif pa.types.is_large_list(kind):
+        kind = pa.large_list(without_views(kind.value_field))
+    elif pa.types.is_list(kind) or pa.types.is_fixed_size_list(kind):
+        kind = pa.list_(without_views(kind.value_field), getattr(kind, "list_size", -1))
+    return field.with_type(kind)
+
+
 def make_batch(columns: dict[str, Any], rows: int) -> Any:
     """Build a batch that keeps its row count even if it has no columns."""
     return pa.record_batch(columns) if columns else pa.record_batch({"": pa.nulls(rows)}).select([])

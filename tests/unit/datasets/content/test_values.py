@@ -482,3 +482,54 @@ def test_a_frame_that_is_one_json_object_gives_a_warning(table, orient):
     with pytest.warns(DataWarning) as caught:
         table("t.json", pd.DataFrame({"a": [1, 2], "b": [3, 4]}).to_json(orient=orient))
     assert any("orient='records'" in str(each.message) for each in caught)
+
+
+def polars_table():
+    """A table with the types that Polars exports."""
+    text = pa.array(["a", "b"], pa.string_view())
+    nested = {
+        "tags": pa.array([["x"], []], pa.large_list(pa.string_view())),
+        "record": pa.StructArray.from_arrays([text], ["name"]),
+        "category": pa.DictionaryArray.from_arrays(pa.array([1, None], pa.uint32()), text),
+    }
+    return pa.table({"id": text, "bytes": text.cast(pa.binary_view()), **nested})
+
+
+@pytest.mark.parametrize("source", ["frame", "arrow", "parquet"])
+def test_view_types_can_be_keys_and_be_filtered_and_converted(md, tmp_path, source):
+    data = given = polars_table()
+    if source == "arrow":
+        with pa.ipc.new_file(data := tmp_path / "t.arrow", given.schema) as writer:
+            writer.write(given)
+    elif source == "parquet":
+        pq.write_table(given := given.drop_columns("category"), data := tmp_path / "t.parquet")
+    version = md.open(md.draft("dataset", "t", data=data, key="id"))
+    assert version.to_arrow().to_pylist() == given.to_pylist()
+    assert version.to_arrow(filters=[("id", "==", "b")]).to_pylist() == given.to_pylist()[1:]
+    assert list(version.to_pandas()["tags"][0]) == ["x"]
+
+
+def test_a_column_that_arrow_rejects_is_not_blamed_on_its_dict(md):
+    with pytest.raises(ContentError, match="dict cannot be stored as a table"):
+        md.draft("dataset", "t", data={"x": [1, "a"]})
+
+
+def test_membership_in_a_string_gives_a_warning(table):
+    data = table("t.csv", "n,city\n1,Oslo\n")
+    with pytest.warns(DataWarning, match=r"write \['Oslo'\]"):
+        data.to_arrow(filters=[[("city", "in", "Oslo")]])
+
+
+def test_formulas_without_stored_values_give_a_warning(table):
+    def book(value):
+        content = io.BytesIO()
+        with pytest.importorskip("xlsxwriter").Workbook(content) as made:
+            sheet = made.add_worksheet()
+            sheet.write_row(0, 0, ["n", "twice"])
+            sheet.write(1, 0, 1)
+            sheet.write_formula(1, 1, "=A2*2", None, value)
+        return content.getvalue()
+
+    assert rows(table("t.xlsx", book(2)))[1] == [1, 2]
+    with pytest.warns(DataWarning, match="formulas without stored values"):
+        assert rows(table("t.xlsx", book("")))[1] == [1, None]
