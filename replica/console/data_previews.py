@@ -14,6 +14,7 @@ import msgspec
 from replica.datasets.content import ContentError, Data, File
 from replica.datasets.content.block_fetcher import BlockFetcher
 from replica.datasets.content.file_reader import FileReader
+from replica.datasets.content.frames import periods_as_text
 from replica.datasets.content.manifest import PATH
 from replica.datasets.content.table import Table
 from replica.datasets.exploration.sample_table import DIGEST, SampleTable, cell_text
@@ -154,7 +155,7 @@ def _rows(data: Data, columns: list[str]) -> Iterator[Any]:
     """Yield the rows of all splits as batches of one."""
     table = Table(data._base._table_manifest, _LimitedFiles(data).open, meter=_DecodedLimit(data.name, TABLE_BYTES_MAX))
     for section in data._sections():
-        yield from section._scan(table, columns, None, 1)
+        yield from map(periods_as_text, section._scan(table, columns, None, 1))
 
 
 def _cell(column: Any, images: _Images) -> Cell:

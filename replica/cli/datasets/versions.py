@@ -126,6 +126,10 @@ def read(
         if limit is None and output is None:
             limit = ROWS_SHOWN
         table = _first(data, names, limit) if data.is_table or names or output else _listing(data, limit)
+        if output is None or output.suffix.lower() != ".parquet":
+            from replica.datasets.content.frames import periods_as_text
+
+            table = periods_as_text(table)
         if output is not None:
             _write(table, output)
     if output is not None:

@@ -52,6 +52,7 @@ def diff(before: Data, after: Data, *, key: str | Iterable[str] | None = None, e
     new.require(given)
     keys = given or next((list(each) for each in (new.key, old.key) if each and set(each) <= set(common)), [])
     with open_workspace() as space:
+        space.unify_nested_types(old.schema, new.schema)
         comparison = _Comparison(space, old, new, keys, [name for name in common if name not in keys])
         if keys and (repeating := comparison.find_repeated_key()):
             if given:

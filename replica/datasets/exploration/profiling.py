@@ -107,13 +107,14 @@ def _profile_column(space: Workspace, column: str, field: Any, count: int) -> Co
     (distinct,) = space.row(f"SELECT count(*) FROM (SELECT DISTINCT {column} {values})")
     found: dict[str, Any] = {}
     if present and not _is_opaque(field.type):
-        found = {"minimum": shorten(low), "maximum": shorten(high)}
+        zone = "+00:00" if getattr(field.type, "tz", None) else ""
+        found = {"minimum": shorten(low + zone), "maximum": shorten(high + zone)}
         if distinct < present:
             top = space.rows(
                 f"SELECT {column}::VARCHAR, n FROM (SELECT {column}, count(*) AS n {values} GROUP BY 1 "
                 f"ORDER BY n DESC, 1 LIMIT {FREQUENT_VALUES}) ORDER BY n DESC, {column}"
             )
-            found["frequent"] = tuple((shorten(value), times) for value, times in top)
+            found["frequent"] = tuple((shorten(value + zone), times) for value, times in top)
         if is_number(plain_type(field.type)):
             found |= _distribution(space, column, exact=count <= EXACT_ROWS_MAX, whole="int" in str(field.type))
     return ColumnProfile(name=field.name, type=str(field.type), missing=count - present, distinct=distinct, **found)

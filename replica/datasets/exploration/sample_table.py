@@ -10,6 +10,7 @@ from typing import Any, Final
 import pyarrow as pa
 
 from replica.datasets.content import ContentError, Data, File
+from replica.datasets.content.frames import periods_as_text
 from replica.datasets.content.joins import SPLIT_COLUMNS
 from replica.datasets.content.manifest import PATH
 from replica.datasets.exploration.results import Unit
@@ -34,10 +35,12 @@ class SampleTable:
     def _files(self) -> Any:
         return pa.concat_tables(map(_describe_files, self._sections))
 
-    @property
+    @functools.cached_property
     def schema(self) -> Any:
         """The Arrow schema."""
-        return self.data.schema if self.unit == "rows" else self._files.schema
+        if self.unit == "files":
+            return self._files.schema
+        return periods_as_text(self.data.schema.empty_table()).schema
 
     @property
     def key(self) -> tuple[str, ...]:
@@ -76,7 +79,7 @@ class SampleTable:
             yield from self._files.select(columns or self.schema.names).to_batches(BATCH_ROWS)
             return
         for section in self._sections:
-            yield from section.batches(columns, rows=BATCH_ROWS)
+            yield from map(periods_as_text, section.batches(columns, rows=BATCH_ROWS))
 
     def spread_files(self, count: int) -> list[tuple[File, Any]]:
         """Return evenly spaced files, each with its row. The first files of a directory would be of one class."""

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import tempfile
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any, Final
 
 import duckdb
@@ -28,6 +28,17 @@ class Workspace:
 
     def __init__(self, connection: Any) -> None:
         self._connection = connection
+        self._common_types: dict[str, Any] = {}
+
+    def unify_nested_types(self, one: Any, other: Any) -> None:
+        """Load the lists and records of two schemas as a common type, so that equal values have the same text."""
+        for name in set(one.names) & set(other.names):
+            kinds = [plain_type(schema.field(name).type) for schema in (one, other)]
+            # Arrow rounds a decimal to a float without an error.
+            if kinds[0] != kinds[1] and all(pa.types.is_nested(kind) and "decimal" not in str(kind) for kind in kinds):
+                with suppress(pa.ArrowException):
+                    schemas = [pa.schema({name: kind}) for kind in kinds]
+                    self._common_types[name] = pa.unify_schemas(schemas, promote_options="permissive").types[0]
 
     def load(self, table: str, samples: SampleTable, columns: Sequence[str], expressions: Sequence[str]) -> int:
         """Append expressions of ``position`` and of the columns to a table, which is created. Return the row count."""
@@ -35,7 +46,7 @@ class Workspace:
         distinct, count = list(dict.fromkeys(columns)), 0
 
         def execute(statement: str, batch: Any) -> None:
-            arrays = {f"c{number}": _supported(batch.column(name)) for number, name in enumerate(columns)}
+            arrays = {f"c{number}": self._column(batch, name) for number, name in enumerate(columns)}
             self._connection.register("batch", pa.table({"position": count + np.arange(len(batch)), **arrays}))
             self._connection.execute(f"{statement} {select}")
             self._connection.unregister("batch")
@@ -46,6 +57,13 @@ class Workspace:
             count += len(chunk)
             pa.default_memory_pool().release_unused()
         return count
+
+    def _column(self, batch: Any, name: str) -> Any:
+        column = _supported(batch.column(name))
+        if name in self._common_types:
+            with suppress(pa.ArrowException):  # a lossy cast would hide a change
+                return column.cast(self._common_types[name])
+        return column
 
     def rows(self, query: str, *parameters: Any) -> list[tuple[Any, ...]]:
         """Run a query."""

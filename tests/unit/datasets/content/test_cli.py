@@ -183,3 +183,16 @@ def test_an_export_reports_what_its_format_cannot_hold(run, tmp_path):
     assert "Warning" not in run("read", "t", "--columns", "list", "--output", tmp_path / "t.jsonl")
     run("read", "t", "--output", tmp_path / "t.parquet")
     assert pq.read_table(tmp_path / "t.parquet").to_pydict() == table.to_pydict()
+
+
+def test_periods_are_printed_and_exported_as_text(run, tmp_path):
+    pd = pytest.importorskip("pandas")
+    frame = pd.DataFrame({"month": pd.PeriodIndex(["2020-01", None], freq="M")})
+    frame.to_parquet(tmp_path / "source.parquet")
+    run("publish", "t", tmp_path / "source.parquet")
+    assert run("read", "t").split() == ["month", "2020-01"]
+    for suffix in ("csv", "jsonl", "parquet"):
+        run("read", "t", "--output", tmp_path / f"t.{suffix}")
+    assert (tmp_path / "t.csv").read_text().split() == ['"month"', '"2020-01"']
+    assert (tmp_path / "t.jsonl").read_text().splitlines() == ['{"month": "2020-01"}', '{"month": null}']
+    assert pd.read_parquet(tmp_path / "t.parquet").equals(frame)

@@ -148,3 +148,31 @@ def test_a_cell_that_turns_its_column_into_text_is_the_only_change(table, cells)
 def test_lost_digits_are_a_change(version):
     before = version({"id": [1, 2, 3], "x": ["007", "9007199254740993", "7"]}, key="id")
     assert diff(before, version({"id": [1, 2, 3], "x": [7.0, 2.0**53, 7.0]}, key="id")).changed == 2
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ([{"a": 1, "b": 2}, {"a": 1, "b": 2}], [{"b": 2, "a": 1}, {"b": 1, "a": 2}]),
+        ([[{"a": 1}], [{"a": 1}]], [[{"a": 1}], [{"a": 1, "new": "x"}]]),
+        ([[1, 2], [3]], [[1, 2], [3.5]]),
+    ],
+)
+def test_a_wider_nested_type_does_not_change_every_row(version, before, after):
+    old, new = (version(pa.table({"id": [1, 2], "v": each}), key="id") for each in (before, after))
+    assert diff(old, new).changed_by_column == diff(new, old).changed_by_column == {"v": 1}
+
+
+def test_a_nested_integer_that_a_float_rounds_has_changed(version):
+    old, new = (version({"id": [1], "v": [[each]]}, key="id") for each in (2**53 + 1, 2.0**53))
+    assert diff(old, new).changed == 1
+
+
+def test_a_profile_names_the_zone_of_times_and_shows_periods_as_text(version):
+    pd = pytest.importorskip("pandas")
+    times = pd.to_datetime(["2020-01-01"] * 2).tz_localize("Asia/Tokyo")
+    time, month = profile(
+        version(pd.DataFrame({"t": times, "m": pd.period_range("2020-01", periods=2, freq="M")}))
+    ).columns
+    assert time.minimum == time.maximum == time.frequent[0][0] == "2019-12-31 15:00:00+00:00"
+    assert (month.minimum, month.maximum, month.mean) == ("2020-01", "2020-02", None)
