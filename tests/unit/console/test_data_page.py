@@ -2,6 +2,7 @@
 
 import base64
 import gzip
+import sys
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -94,6 +95,30 @@ def write_workbook(path):
         book.add_worksheet().write_column(0, 0, ["t", *(f"{n} {'x' * 30_000}" for n in range(70))])
 
 
+def write_cells(path, cells):
+    with pytest.importorskip("xlsxwriter").Workbook(path) as book:
+        sheet = book.add_worksheet()
+        for cell in [(0, 0, "t"), *cells]:
+            sheet.write(*cell)
+
+
+def write_forged_parquet(path):
+    """The footer understates the size of the pages."""
+    pq.write_table(REPEATED, path, use_dictionary=False, column_encoding="DELTA_LENGTH_BYTE_ARRAY", compression="zstd")
+    size = 2 * pq.read_metadata(path).row_group(0).column(0).total_uncompressed_size
+    varint = bytes(size >> shift & 127 | 128 * (shift < 21) for shift in (0, 7, 14, 21))
+    path.write_bytes(path.read_bytes().replace(varint, b"\x82\x80\x80\0"))
+    assert pq.read_metadata(path).row_group(0).column(0).total_uncompressed_size == 1
+
+
+def write_shared_views(path):
+    one = pa.array(["x" * 10_000], pa.string_view())
+    _, view, text = one.buffers()
+    views = pa.Array.from_buffers(one.type, 200, [None, pa.py_buffer(view.to_pybytes()[:16] * 200), text])
+    category = pa.DictionaryArray.from_arrays([0] * 200, pa.array(["a"], one.type))
+    feather.write_feather(pa.table({"t": views, "c": category}), path, compression="uncompressed")
+
+
 REPEATED = pa.table({"t": ["x" * 10_000] * 200})
 EXPANDING = {
     "dictionary.parquet": lambda path: pq.write_table(REPEATED, path),
@@ -105,6 +130,11 @@ EXPANDING = {
     "t.jsonl.gz": lambda path: path.write_bytes(gzip.compress(b'{"t": "%s"}' % (b"x" * 2_000_000))),
     "t.csv.gz": lambda path: path.write_bytes(gzip.compress(b"n,t\n" + b"1,%s\n" % (b"x" * 10_000) * 200)),
     "t.xlsx": write_workbook,
+    "sparse.xlsx": lambda path: write_cells(path, [(20_000, 3, 1)]),
+    "shared.xlsx": lambda path: write_cells(path, [(n, 0, "x" * 10_000) for n in range(1, 200)]),
+    "view.arrow": write_shared_views,
+    "forged.parquet": write_forged_parquet,
+    "view.parquet": lambda path: pq.write_table(REPEATED.cast(pa.schema({"t": pa.string_view()})), path),
 }
 
 
@@ -135,3 +165,17 @@ async def test_columns_that_arrow_cannot_read_as_a_dictionary_are_shown(console,
     pq.write_table(pa.table({"t": ["cell"]}), tmp_path / "delta.parquet", **delta)
     for name in ("view.parquet", "delta.parquet"):
         assert "<td>cell</td>" in await page(console, await publish(console, data=tmp_path / name, copy=True))
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="other systems do not enforce the memory limit")
+def test_a_sheet_that_would_exhaust_the_memory_exceeds_every_limit(tmp_path):
+    from replica.datasets.content.sheet_size import measure_sheet
+
+    write_cells(tmp_path / "t.xlsx", [(100_000, 900, 1)])
+    assert measure_sheet((tmp_path / "t.xlsx").read_bytes(), "Sheet1") == sys.maxsize
+
+
+async def test_periods_are_shown_as_text(console):
+    pd = pytest.importorskip("pandas")
+    version = await publish(console, data=pd.DataFrame({"month": pd.period_range("2020-01", periods=2, freq="M")}))
+    assert "<td>2020-02</td>" in await page(console, version)

@@ -7,16 +7,18 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import IO, Any, Final
 
+import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
+from replica.datasets.content.connectors.parquet_pages import page_sizes
 from replica.datasets.content.formats import Meter
 
 BATCH_ROWS: Final = 8192
 
-_FRAME: Final = re.compile(rb"\0\0(?:\x28\xb5\x2f\xfd|\x04\x22\x4d\x18)")
-"""In an Arrow file, a Zstandard or LZ4 frame follows its decompressed length, a little-endian int64."""
+_FRAME: Final = re.compile(rb"\0\0(?:\x28\xb5\x2f\xfd|\x04\x22\x4d\x18|[\x50-\x5f]\x2a\x4d\x18)")
+"""In an Arrow file, a Zstandard, LZ4 or skippable frame follows its decompressed length, a little-endian int64."""
 
 
 def decompressed_size(content: bytes) -> int:
@@ -31,14 +33,15 @@ def parquet_batches(stream: IO[bytes], columns: list[str], meter: Meter) -> Iter
     leaves = [metadata.schema.column(index) for index in range(metadata.num_columns)]
     prefixes = tuple(f"{name}." for name in columns)
     wanted = [index for index, leaf in enumerate(leaves) if f"{leaf.path}.".startswith(prefixes)]
-    # Arrow cannot cast a dictionary to a view type.
-    has_views = any("_view" in str(kind) for kind in metadata.schema.to_arrow_schema().types)
     for number in range(metadata.num_row_groups):
         group = metadata.row_group(number)
         chunks = {index: group.column(index) for index in wanted}
-        meter(sum(each.total_uncompressed_size for each in chunks.values()))
-        values = sum(each.num_values * max(leaves[index].length, 8) for index, each in chunks.items())
-        encoded = [index for index, each in chunks.items() if _has_text_dictionary(each) and not has_views]
+        values = 0
+        for index, chunk in chunks.items():
+            for size, count in page_sizes(stream, chunk):
+                meter(size)
+                values += count * max(leaves[index].length, 8)
+        encoded = [index for index, each in chunks.items() if _has_text_dictionary(each)]
         file = pq.ParquetFile(stream, metadata=metadata, read_dictionary=encoded, pre_buffer=False)
         batches = file.iter_batches(BATCH_ROWS, [number], columns)
         for start in range(0, group.num_rows, BATCH_ROWS):
@@ -53,15 +56,30 @@ def _has_text_dictionary(chunk: Any) -> bool:
 
 
 def metered_batches(batches: Iterable[Any], meter: Meter) -> Iterator[Any]:
-    """Yield the batches, after reporting what their dictionaries expand to."""
+    """Yield the batches, after reporting what their dictionaries and views expand to."""
     for batch in batches:
         meter(sum(map(_expanded_size, batch.columns)))
         yield batch
 
 
+def _is_view(kind: Any) -> bool:
+    return bool(pa.types.is_string_view(kind) or pa.types.is_binary_view(kind))
+
+
+def _lengths(array: Any) -> Any:
+    if not _is_view(array.type):
+        return pc.binary_length(array)
+    # A view is four 32-bit words, of which the first is its length.
+    words = np.frombuffer(array.buffers()[1] or b"", np.uint32)
+    return pa.array(words[4 * array.offset :: 4][: len(array)])
+
+
 def _expanded_size(array: Any) -> int:
     if pa.types.is_dictionary(array.type) and any(word in str(array.type.value_type) for word in ("string", "binary")):
-        return int(pc.sum(pc.binary_length(array.dictionary).take(array.indices)).as_py() or 0)
+        expanded = pc.sum(_lengths(array.dictionary).take(array.indices)).as_py() or 0
+        return int(expanded) + _expanded_size(array.dictionary)
+    if _is_view(array.type):  # many views may share their bytes
+        return int(pc.sum(_lengths(array)).as_py() or 0)
     if pa.types.is_struct(array.type):
         return sum(map(_expanded_size, array.flatten()))
     return _expanded_size(array.values) if hasattr(array, "values") else 0
