@@ -16,7 +16,7 @@ from replica.kv.auth.records import Principal, Proof
 from replica.kv.auth.rights import denial
 from replica.kv.operations import Get
 from replica.node.clients.access import AccessDenied, Grant, Role
-from replica.node.clients.access_control import CUT_OFF, AccessControl
+from replica.node.clients.access_control import AccessControl
 
 __all__ = ["Authorizer", "to_client_error"]
 
@@ -65,7 +65,7 @@ class Authorizer:
     def check_contact(self) -> None:
         """Raise `Unavailable` if the replica has been cut off for so long that it may have missed a revocation."""
         if self._access.cut_off:
-            raise Unavailable(CUT_OFF)
+            raise Unavailable(self._access.cut_off_reason)
 
     def refresh(self, grant: Grant | None) -> Grant | None:
         """Return the caller's grant as of the applied state."""

@@ -97,6 +97,11 @@ class AccessControl:
         """
         return self._auth.changes > 0 and Condition.ISOLATED in self._availability
 
+    @property
+    def cut_off_reason(self) -> str:
+        """The message for clients while `cut_off`. A drained or paused replica also counts as cut off after a while."""
+        return self._availability.reason or CUT_OFF
+
     # ------------------------------------------------------------------------------------------------- authentication
 
     def identify(self, token: str, certificate: str = "") -> Grant | None:

@@ -38,13 +38,13 @@ from typing import Final
 from replica.kv import batches
 from replica.kv import operations as kv
 from replica.kv.outcomes import Outcome
+from replica.node.availability import Condition
 from replica.node.config import Limits
 from replica.node.telemetry.metrics import NodeMetrics
 from replica.rpc import Call
 from replica.wire import typed as wire
 
 from .access import Credentials
-from .access_control import CUT_OFF
 from .backend import Backend
 from .callers import Callers
 from .epoch_pause import EpochPause
@@ -275,7 +275,7 @@ class Sessions:
         if stream.refusal is not None:
             return stream.refusal
         if stream.credentials is not None and self._backend.access.cut_off:
-            return wire.Code.UNAVAILABLE, CUT_OFF
+            return wire.Code.UNAVAILABLE, self._backend.access.cut_off_reason
         if caller is not None and caller.streams > limits.client_streams_max:
             return (
                 wire.Code.OVERLOADED,
@@ -323,7 +323,12 @@ class Sessions:
 
     def _reject_handshake(self, stream: ClientStream, code: wire.Code, message: str) -> None:
         stream.ended = True
-        stream.reject(wire.Rejection(code=code, definite=True, message=message))
+        rejection = wire.Rejection(code=code, definite=True, message=message)
+        if code == wire.Code.UNAVAILABLE and stream.refusal is None and Condition.DRAINED in self._backend.availability:
+            # The client may know no other replica.
+            rejection.leader, rejection.leader_address = self._backend.leader(None)
+            rejection.cluster = self._cluster
+        stream.reject(rejection)
 
     def _open(self, stream: ClientStream, nonce: bytes) -> None:
         self._opener.open(stream, nonce)

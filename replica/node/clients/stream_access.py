@@ -15,7 +15,6 @@ from replica.kv.auth.rights import interval_denial
 from replica.wire import typed as wire
 
 from .access import AccessDenied, Grant
-from .access_control import CUT_OFF
 from .backend import Backend
 from .stream import ClientStream
 from .watches import Watches
@@ -82,7 +81,7 @@ class StreamAccess:
             elif stream.forwarded and not (cut_off or (stream.grant and stream.grant.file_entry)):
                 continue  # the leader ends it, after its last responses
             elif stream.handshake_done or stream.forwarded:
-                refusal = (wire.Code.UNAVAILABLE, CUT_OFF) if cut_off else self.refresh(stream)
+                refusal = (wire.Code.UNAVAILABLE, self._access.cut_off_reason) if cut_off else self.refresh(stream)
                 if refusal is not None:
                     self._watches.detach(stream)
                     stream.close(*refusal)

@@ -6,9 +6,12 @@ import pytest
 from click.testing import CliRunner
 
 from deploy.member_cli import drain
+from replica.client import connect_async
 from replica.consensus.leader.check_quorum import QuorumMonitor
 from replica.node.availability import Condition
-from tests.support.nodes import eventually, nodes
+from replica.node.maintenance import housekeeping
+from tests.integration.node.test_auth import secure
+from tests.support.nodes import RequestRejected, attach, eventually, nodes
 
 
 async def run_drain(cluster, replica):
@@ -45,3 +48,19 @@ async def test_the_last_replica_in_service_is_not_drained(tmp_path):
         assert (status, drained(cluster)) == (1, [1, 2])
         assert "synod drain 1 --undo" in output
         assert (await run_drain(cluster, 2))[0] == 0
+
+
+async def test_a_client_that_knows_only_a_drained_replica_is_redirected(tmp_path, monkeypatch):
+    async with nodes(tmp_path) as cluster:
+        await cluster.start()
+        _, token = await secure(cluster)
+        node = (await cluster.followers())[0]
+        node.engine.availability.set(Condition.DRAINED)
+        with monkeypatch.context() as later:
+            later.setattr(housekeeping, "ISOLATED_S", 0)
+            await eventually(lambda: node.engine.access.cut_off, "the replica has not been ready for long")
+        with pytest.raises(RequestRejected, match="is drained"):
+            await attach(node, token=token, nonce=b"")
+        address = cluster.members[node.engine.config.replica][1]
+        async with connect_async(address, token=token, timeout_s=20) as store:
+            await store.put("app/key", "value")
