@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final
 
@@ -18,7 +18,7 @@ from replica.cli.exit_status import NOT_FOUND, USAGE, exit_on_error, fail
 from replica.cli.local_store import with_local_default
 from replica.cli.status import table
 from replica.output import printable
-from replica.teams import ROOT_PREFIX, environment_prefix, is_team_name, team_prefix, teams_of
+from replica.teams import environment_prefix
 
 if TYPE_CHECKING:
     from replica.client import Store
@@ -61,30 +61,19 @@ def open_metadata(*, prefix: str, as_json: bool, strict: bool = False, **connect
 
 def check_team(store: Store, prefix: str) -> None:
     """Refuse a team's name in place of its prefix, and a misspelled team. Either would create an empty store."""
-    from replica.client import PermissionDenied, Unsupported
+    from replica.metadata.storage.team_prefixes import find_mistake, intended_team
 
-    name = prefix.removeprefix(ROOT_PREFIX).removesuffix("/").removesuffix("/md")
-    if prefix == "md/" or not is_team_name(name) or _has_store(store, prefix):
+    if not intended_team(prefix) or _has_store(store, prefix):
         return
-    with suppress(PermissionDenied, Unsupported):
-        if prefix != team_prefix(name):
-            if _has_store(store, team_prefix(name)):
-                advice = f"For the team '{name}', pass --prefix {team_prefix(name)} or set SYNOD_PREFIX={name}"
-                fail(f"there is no metadata store under {prefix!r}; nothing was changed. {advice}", USAGE)
-        elif store.auth.whoami().rights.admin and (teams := store.call(teams_of)) and name not in teams:
-            advice = f"Choose one of {', '.join(teams)}, or run `synod team add {name}`"
-            fail(f"there is no team '{name}'; nothing was changed. {advice}", USAGE)
+    if mistake := store.call(lambda inner: find_mistake(inner, prefix)):
+        problem, advice = mistake
+        fail(f"{problem}; nothing was changed. {advice}", USAGE)
 
 
 def _has_store(store: Store, prefix: str) -> bool:
-    """Return True if a prefix has a metadata store that the client may read. Creates none."""
-    from replica.client import PermissionDenied
-    from replica.metadata.storage.keys import Keys
+    from replica.metadata.storage.team_prefixes import has_store
 
-    try:
-        return store.get(Keys(prefix).layout) is not None
-    except PermissionDenied:
-        return False
+    return store.call(lambda inner: has_store(inner, prefix))
 
 
 def check_source(metadata: Metadata, outcome: str) -> None:

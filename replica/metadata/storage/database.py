@@ -52,8 +52,9 @@ from replica.metadata.storage.keys import FIRST_LAYOUT, LAYOUT, LAYOUT_2, LAYOUT
 from replica.metadata.storage.past_states import record_past_states
 from replica.metadata.storage.reads import FETCHES_MAX, ReadSet, compacted_as_stale, read_keys, read_snapshot
 from replica.metadata.storage.serials import SerialAllocator
+from replica.metadata.storage.team_prefixes import find_mistake
 from replica.metadata.storage.transaction import OPERATIONS_MAX, TransactionBuilder
-from replica.teams import environment_prefix
+from replica.teams import PREFIX_VARIABLE, environment_prefix, team_of_prefix
 
 R = TypeVar("R")
 
@@ -146,7 +147,7 @@ class Database:
     async def open_nearby(self) -> None:
         """Like `open`, without a consensus round if the store exists. For writes, which compare the layout."""
         if not self.layout_revision:
-            with suppress(Unsupported, WrongLayout):  # `open` confirms these
+            with suppress(Unsupported, WrongLayout), self._advising_team():  # `open` confirms these
                 self.check_layout(*await self.fetch_nearby([self.keys.layout]))
             await self.open()
 
@@ -154,8 +155,11 @@ class Database:
         if not self.layout_revision:
             key = self.keys.layout
             try:
-                got = await self.store.read(Get(key))
+                with self._advising_team():
+                    got = await self.store.read(Get(key))
                 if isinstance(got, Got) and got.item is None:
+                    if mistake := await find_mistake(self.store, self.keys.prefix.decode()):
+                        logger.warning("%s, so an empty store is created. %s", *mistake)
                     # Only a protocol with store-wide revisions supports `Unchanged`. Any other rejects the whole
                     # transaction, so nothing is written.
                     unwritten = Unchanged(key, key + b"\x00", got.revision)
@@ -177,6 +181,16 @@ class Database:
             assert isinstance(got, Got)
             self.observe(got.revision)
             self.check_layout(got.item)
+
+    @contextmanager
+    def _advising_team(self) -> Iterator[None]:
+        """Tell a client that may not read the store how to select another, unless it has selected a team's."""
+        try:
+            yield
+        except PermissionDenied as error:
+            if not team_of_prefix(self.keys.prefix.decode()):
+                error.advice = f"{PermissionDenied.advice}, or select your team's store with {PREFIX_VARIABLE}=TEAM"
+            raise
 
     def check_layout(self, item: KeyValue | None) -> None:
         """Record the layout key's revision. Raises `WrongLayout` if this release does not support the layout."""

@@ -9,6 +9,7 @@ from click.testing import CliRunner
 
 import synod
 from replica.cli import main
+from replica.client import PermissionDenied
 from replica.client.auth import AsyncAuth
 from replica.kv.auth.records import Level
 from replica.kv.auth.rights import token_rights
@@ -149,3 +150,33 @@ def test_a_misspelled_team_or_prefix_is_neither_created_nor_backed_up(cluster, t
     assert (all_keys(), (tmp_path / "saved").exists()) == (keys, False)
     cluster("md usage --prefix speech/")
     cluster("md usage --prefix teams/vision/scratch/")
+
+
+def warnings_on_opening(prefix, caplog, **credentials):
+    caplog.clear()
+    with synod.connect(os.environ["SYNOD_ENDPOINTS"], timeout_s=60, **credentials) as store:
+        synod.Metadata(store, prefix=prefix).revision()
+    return [record.getMessage() for record in caplog.records if record.name == "synod.metadata"]
+
+
+def test_python_warns_when_it_creates_a_store_in_place_of_a_teams(cluster, caplog):
+    cluster("team add vision")
+    token = os.environ["SYNOD_TOKEN"]
+    for prefix in ("vision", "teams/vision/", "teams/vision/md"):
+        (warning,) = warnings_on_opening(prefix, caplog, token=token)
+        assert 'prefix="teams/vision/md/"' in warning
+    (warning,) = warnings_on_opening("teams/visoin/md/", caplog, token=token)
+    assert "no team 'visoin'" in warning
+    for prefix in ("md/", "speech/", "teams/vision/md/", "teams/vision/scratch/"):
+        assert warnings_on_opening(prefix, caplog, token=token) == []
+
+
+def test_a_member_who_has_not_selected_the_team_learns_how(cluster):
+    cluster("team add vision")
+    (ada,) = cluster("team add-member vision ada")
+    member = {"token": "", "user": "ada", "password": ada["password"]}
+    assert "SYNOD_PREFIX" in cluster("md runs", status=5, **member)
+    with synod.connect(os.environ["SYNOD_ENDPOINTS"], timeout_s=60, **member) as store:
+        md = synod.Metadata(store, prefix="vision")
+        with pytest.raises(PermissionDenied, match="SYNOD_PREFIX"):
+            md.define_type("Model")
