@@ -147,9 +147,7 @@ def copy_files(
 def _copy_file(repository: Repository, placement: Placement, problems: list[str], *, replace: bool) -> int | None:
     """Copy a file unless its place has it, and return its size if it was copied."""
     file, target = placement.file, placement.target
-    # In an object store, comparing the content costs as much as the copy.
-    compares_content = replace or target.path is not None or not placement.is_immutable
-    is_intact = has_content(target, file.size, file.digest if compares_content else "")
+    is_intact = has_content(target, file.size, file.digest)
     if is_intact is False and not (replace or placement.is_immutable):
         problems.append(f"{target.uri} has other content now, and keeps it; --replace overwrites it")
     elif not is_intact:

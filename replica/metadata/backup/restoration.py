@@ -145,8 +145,7 @@ class SnapshotRestorer:
 
         def restore(path: str) -> int | None:
             (file, label, may_replace), target = copies[path], self._top.child(path)
-            # In an object store, comparing the content would cost as much as the copy.
-            is_intact = has_content(target, file.size, file.digest if target.path else "")
+            is_intact = has_content(target, file.size, file.digest)
             copied, blob = None, self._repository.blob(file.digest)
             if is_intact is False and not may_replace:
                 placement.conflicts.append(f"{label}: {target.uri} has other content here, and keeps it")

@@ -8,6 +8,7 @@ import tarfile
 import time
 from pathlib import Path
 
+import fsspec
 import msgspec
 import pytest
 
@@ -419,3 +420,16 @@ def test_no_backup_is_written_where_a_console_would_serve_it(vision, root):
     assert "inside the artifact root" in synod(f"backup {root / 'saved'} --all", 1).stderr
     assert files_in(root) == before
     synod(f"backup {root}-saved --all")
+
+
+def test_a_damaged_data_set_of_the_right_size_is_restored_in_an_object_store(vision, tmp_path):
+    vision.publish(vision.draft("dataset", "people", data={"id": [1, 2]}))
+    back_up()
+    restore = f"restore backup --files --artifacts memory:/{tmp_path}/bucket"
+    synod(restore)
+    bucket = fsspec.filesystem("memory")
+    (path,) = bucket.glob(f"{tmp_path}/bucket/**/*.parquet")
+    content = bucket.cat(path)
+    bucket.pipe(path, bytes(len(content)))
+    synod(restore)
+    assert bucket.cat(path) == content

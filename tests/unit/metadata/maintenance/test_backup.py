@@ -6,6 +6,7 @@ import json
 import random
 import shutil
 
+import fsspec
 import msgspec
 import pytest
 
@@ -91,6 +92,16 @@ def test_a_restore_replaces_the_lost_and_damaged_files_of_its_own_store(md, root
     next(root.rglob("1.bin")).write_bytes(b"WEIGHTS1")
     report = md.restore(backup)
     assert (report.copied_files, +report.imported.added, files_in(root)) == (2, {}, before)
+
+
+def test_a_restore_replaces_a_damaged_file_of_the_right_size_in_an_object_store(md, backup, tmp_path, monkeypatch):
+    monkeypatch.setenv("SYNOD_ARTIFACTS", f"memory:/{tmp_path}")
+    train(md, "a")
+    md.backup(backup)
+    bucket = fsspec.filesystem("memory")
+    (path,) = bucket.glob(f"{tmp_path}/**/1.bin")
+    bucket.pipe(path, b"WEIGHTS1")
+    assert (md.restore(backup).copied_files, bucket.cat(path)) == (1, b"weights1")
 
 
 def test_a_restored_copy_in_the_same_root_has_its_own_files_and_collects_them(md, team, root, backup):
