@@ -142,6 +142,8 @@ def restore(
                     "if that cluster ever ran, restore every member again with a new --label",
                     err=True,
                 )
+            elif not label and len(node.members) > 1:
+                click.echo("if a cluster of this name has run before, restore every member again with a new --label")
             click.echo("start the replicas once every member is restored and has printed this cluster name")
         else:
             _reject_options("is for a replica of a cluster", "config", "settings", "label")

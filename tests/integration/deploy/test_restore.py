@@ -100,6 +100,12 @@ def test_a_second_restore_with_the_same_identity_is_pointed_out():
     assert "--label" not in synod(f"{restore} --label second").stderr
 
 
+def test_a_restore_without_previous_data_cannot_notice_an_earlier_one_and_says_so():
+    restore = "restore backup -c 1.toml --replace --set members=1=h:1,2=h:2"
+    assert "--label" in synod(f"{restore} --set data=empty").stdout
+    assert "--label" not in synod(f"{restore} --set data=other --label second").stdout
+
+
 def test_a_backup_is_private_and_is_not_mixed_with_another_of_the_same_name():
     header = BackupHeader(1, "c", 1)
     Path(".new.partial").write_bytes(bytes(1000))
