@@ -66,7 +66,10 @@ def release(target: ClusterTarget, *, data: Path | None) -> None:
         raise click.ClickException(f"a new hold at level {reply.level} was placed meanwhile, and is in force")
     click.echo(f"released on {_name(reply.stored)}; the feature level rises once all members are upgraded and up")
     if reply.unreachable:
-        click.echo(f"no answer from {_name(reply.unreachable)}: a hold that is stored only there stays in force")
+        click.echo(
+            f"no answer from {_name(reply.unreachable)}: a hold that is stored only there stays in force, so repeat "
+            "the command when all members are up"
+        )
 
 
 def _change(target: ClusterTarget, data: Path | None, *, release: bool) -> HoldFeatureLevelReply:

@@ -179,3 +179,12 @@ async def test_a_hold_at_the_wrong_level_does_not_advise_to_end_an_earlier_hold(
     assert (await command(stepped, "hold"))[0] == 0
     status, output = await command(stepped, "hold", "--level", "9")
     assert (status, "release" in output, "in force" in output) == (1, False, True)
+
+
+async def test_a_release_while_a_member_is_down_keeps_the_level_and_says_what_to_do(stepped):
+    assert (await command(stepped, "hold"))[0] == 0
+    await stepped.stop(2)
+    status, output = await command(stepped, "release")
+    assert (status, "no answer from replica 2" in output, "repeat" in output) == (0, True, True)
+    await rounds(stepped)
+    assert (levels(stepped), locked_out(stepped)) == ({2}, [])
