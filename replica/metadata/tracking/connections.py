@@ -26,7 +26,10 @@ class _Idle(NamedTuple):
 
 
 class ConnectionCache:
-    """Keeps the connection of the last successful call for `IDLE_S`. Thread-safe; calls never share a connection."""
+    """Keeps the connection of the last successful call for `IDLE_S`. Thread-safe.
+
+    Calls share a connection only to a ``file:`` store, which a process cannot open twice.
+    """
 
     def __init__(self) -> None:
         self._reset()
@@ -35,6 +38,8 @@ class ConnectionCache:
     def _reset(self) -> None:
         self._lock = threading.Lock()
         self._idle: _Idle | None = None
+        self._shared: list[Store] = []
+        """The connections to ``file:`` stores, once for each of their users."""
 
     def call(self, url: str, options: Options, work: Callable[[Store], R]) -> R:
         """Run ``work`` with a connection, and release that."""
@@ -47,13 +52,34 @@ class ConnectionCache:
 
         ``work`` is repeated with a new connection if another cluster has taken over the addresses.
         """
+        if scheme_of(url) == "file":
+            with self._lock:
+                in_use = (each for each in self._shared if (each.url, each.options) == (url, options))
+                self._shared.append(shared := next(in_use, None) or Store(url, options))
+            return self._discard_on_error(shared, work)
         store = self._swap(None)
         if store is not None:
             if (store.url, store.options) == (url, options):
                 with suppress(WrongCluster):
-                    return _close_on_error(store, work)
+                    return self._discard_on_error(store, work)
             store.close()
-        return _close_on_error(Store(url, options), work)
+        return self._discard_on_error(Store(url, options), work)
+
+    def _discard_on_error(self, store: Store, work: Callable[[Store], R]) -> R:
+        try:
+            return work(store)
+        except BaseException:
+            self.discard(store)
+            raise
+
+    def discard(self, store: Store) -> None:
+        """Close a connection, unless another call still shares it."""
+        with self._lock:
+            if store in self._shared:
+                self._shared.remove(store)
+            if store in self._shared:
+                return
+        store.close()
 
     def close(self) -> None:
         """Close the idle connection, if there is one."""
@@ -67,7 +93,7 @@ class ConnectionCache:
         reusable = scheme_of(store.url) in {"", "synod", "shaped"} and threading.main_thread().is_alive()
         surplus = self._swap(store) if reusable else store
         if surplus is not None:
-            surplus.close()
+            self.discard(surplus)
 
     def _swap(self, store: Store | None) -> Store | None:
         """Make ``store`` the idle connection, and return the previous one."""
@@ -85,14 +111,6 @@ class ConnectionCache:
             return None
         previous.expiry.cancel()
         return previous.store
-
-
-def _close_on_error(store: Store, work: Callable[[Store], R]) -> R:
-    try:
-        return work(store)
-    except BaseException:
-        store.close()
-        raise
 
 
 CONNECTIONS: Final = ConnectionCache()
