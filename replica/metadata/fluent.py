@@ -131,7 +131,8 @@ def start_run(
         experiment: by default ``default``, and with ``parent`` also the experiments of that run.
         parent: the parent run.
         resume: the id of a failed or cancelled run to continue instead.
-        key: a name of your choice, such as a job id. The experiment's run with this key is resumed, or else created.
+        key: a name of your choice, such as a job id. The run of this experiment and parent with this key is resumed,
+            or else created.
         step: where a resumed run continues; its points from there on are removed. By default, after its last step.
         rank: with ``key`` or ``resume``, rank 0 owns the run and the others join it as workers. By default it comes
             from the environment of torchrun, Slurm or Open MPI.
@@ -179,6 +180,7 @@ def start_run(
         inherits_experiments=experiment is None and parent is not None,
         parent=parent.ref if isinstance(parent, SyncRun) else None if parent is None else run_id_of(parent),
         parent_external_id=_external_id(parent),
+        parent_spool=parent._started._role.header.key if isinstance(parent, SyncRun) and not parent.id else "",
         tags=run_tags,
         properties=provenance(),
     )
@@ -221,7 +223,7 @@ def _start_on(store: Store, prefix: str, spec: RunSpec) -> SyncRun:
     def release() -> None:
         atexit.unregister(finish_at_exit)
         if run.pending:  # requests may still be waiting for the store
-            store.close()
+            CONNECTIONS.discard(store)
         else:
             CONNECTIONS.release(store)
 

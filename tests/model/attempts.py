@@ -12,7 +12,12 @@ from tests.model.records import COMPLETE, FAILED, PURGED, RUNNING, File, set_tag
 
 
 def find_keyed_run(model, attempt):
-    return next((run for run in model.runs if run.key == (attempt.experiment, attempt.key)), None)
+    """Prefer a member of the experiment, which may have had another name, to a run that has left it."""
+    experiment = model.find_experiment(attempt.experiment)
+    runs = {run.key[0]: run for run in model.runs if run.key and run.key[1] == attempt.key}
+    names = [attempt.experiment, *(experiment.former_names if experiment else ())]
+    members = (runs[name] for name in names if name in runs and runs[name].experiment is experiment)
+    return next(members, runs.get(attempt.experiment))
 
 
 def start(model, attempt, run=None, *, leased):

@@ -15,6 +15,7 @@ class Experiment:
     id: int = 0
     deleted: bool = False
     tags: dict[str, str] = field(default_factory=dict)
+    former_names: list[str] = field(default_factory=list)
 
 
 @dataclass(eq=False)

@@ -10,24 +10,28 @@ An attempt that reaches the store after its successor is recorded as superseded,
 from __future__ import annotations
 
 import hashlib
+import logging
 import math
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Any, Final
+from functools import partial
+from typing import Any, Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
 from replica.metadata.backend import Backend
 from replica.metadata.errors import AlreadyExists, NotFound, RunLost, StaleRevision
-from replica.metadata.lifecycle.creation import create_run
-from replica.metadata.lifecycle.records import Begin, Header, Launch
+from replica.metadata.lifecycle.creation import create_run, find_parent, record_spool
+from replica.metadata.lifecycle.experiments import read_named_experiment
+from replica.metadata.lifecycle.records import Attempt, Begin, Header, Launch
 from replica.metadata.lifecycle.resume import NO_FENCE, next_step, resume_run
 from replica.metadata.lifecycle.states import require_fence
 from replica.metadata.model import DELETED_PROPERTY, PURGED, AnyObject, Artifact, Execution, late_attempt, now_ms
 from replica.metadata.objects import staging
 from replica.metadata.objects.past_reader import state_at
 from replica.metadata.storage.codec import decode_object, encode
+from replica.metadata.storage.keys import EdgeCode, trailing_id
 from replica.metadata.storage.transaction import TransactionBuilder
 
 KEY_TAG: Final = "synod.key"
@@ -37,6 +41,11 @@ SUPERSEDED: Final = -1
 
 PROMPT_MS: Final = 5000
 """An attempt that reaches the store within this time is the newest one, whatever the clocks of other hosts say."""
+
+FAMILY_DIGITS: Final = 16
+"""The external ids of the children that different parents have under one key begin with this many equal digits."""
+
+_logger: Final = logging.getLogger("synod.tracking")
 
 
 class StoredAttempt(msgspec.Struct, frozen=True, kw_only=True):
@@ -88,6 +97,115 @@ async def find_run(backend: Backend, ref: int | str) -> tuple[AnyObject | None, 
         return await backend.reader.get(ref, at=revision), revision
     (item,), revision = await backend.db.snapshot([backend.keys.external(ref)])
     return None if item is None else await backend.reader.get(int(item.value), at=revision), revision
+
+
+class Target(NamedTuple):
+    """The run that an attempt continues or joins."""
+
+    run: AnyObject | None
+    revision: int
+    external_id: str = ""
+    """Without a run: the external id under which to create it, if that differs from the header's."""
+    warning: str = ""
+
+
+async def find_target(backend: Backend, header: Header, *, joining: bool = False) -> Target:
+    """Return the run that a header refers to. ``joining`` is for a rank that looks for the attempt of its rank 0."""
+    if header.id or header.attempt is None or header.begin is None or not isinstance(header.ref, str):
+        return Target(*await find_run(backend, header.ref))
+    (own,), revision = await backend.db.snapshot([backend.keys.spool(header.key)])
+    if own is not None and (run := (await backend.reader.objects_at([int(own.value)], revision))[0]):
+        return Target(run, revision)
+    return await _KeyLookup(backend, header.begin, header.attempt, revision, joining=joining).find()
+
+
+class _KeyLookup:
+    """Finds the run with a caller's key, which belongs to an experiment under any of its names, and to a parent."""
+
+    def __init__(self, backend: Backend, begin: Begin, attempt: Attempt, revision: int, *, joining: bool) -> None:
+        self._backend, self._begin, self._attempt = backend, begin, attempt
+        self._revision, self._joining = revision, joining
+        self._external_id, self._key = str(attempt.run), begin.tags.get(KEY_TAG)
+
+    async def find(self) -> Target:
+        name = next(iter(self._begin.contexts), None)
+        if self._key is None or not isinstance(name, str):
+            return Target(next(iter(await self._read_runs(self._external_id)), None), self._revision)
+        experiment, former = await read_named_experiment(self._backend, name, self._revision)
+        runs = await self._read_runs(self._external_id)
+        renamed = [run for each in former for run in await self._read_runs(external_id_for(each, self._key))]
+        contexts = await self._read_neighbours([run.id for run in runs + renamed], EdgeCode.CONTEXTS)
+        members = [run for run in runs + renamed if experiment in contexts[run.id]]
+        found = await self._choose(members + [run for run in runs if run not in members])
+        if found.run is None or found.run in members:
+            return found
+        return found._replace(
+            warning=f"the key {self._key!r} resumes {found.run.label}, which is no longer in the experiment {name!r}. "
+            "If this is another job, give it another key"
+        )
+
+    async def _read_runs(self, external_id: str) -> list[AnyObject]:
+        """Return the run with an external id. Where a parent may matter, return its whole family, newest first."""
+        backend, revision = self._backend, self._revision
+        if self._begin.parent is not None or self._joining:
+            items = await backend.db.read_prefix(backend.keys.external(external_id[:FAMILY_DIGITS]), revision)
+            ids = {int(item.value) for item in items}
+        else:
+            ids = await backend.reader.ids_at([backend.keys.external(external_id)], revision)
+        return sorted(filter(None, await backend.reader.objects_at(ids, revision)), key=lambda run: -run.created)
+
+    async def _read_neighbours(self, ids: Sequence[int], code: bytes) -> dict[int, list[int]]:
+        keys = self._backend.keys
+        edges = await self._backend.db.fetch_prefixes([keys.edges_of(each, code) for each in ids], self._revision)
+        return {each: [trailing_id(item.key) for item in items] for each, items in zip(ids, edges, strict=True)}
+
+    async def _choose(self, runs: list[AnyObject]) -> Target:
+        backend, revision = self._backend, self._revision
+        if not runs or (self._begin.parent is None and (len(runs) == 1 or not self._joining)):
+            return Target(next(iter(runs), None), revision)
+        parent = await find_parent(backend, self._begin, partial(backend.db.get_key, revision=revision)) or 0
+        parents = await self._read_neighbours([run.id for run in runs], EdgeCode.PARENT_RUN)
+        if own := next((run for run in runs if parent in parents[run.id]), None):
+            return Target(own, revision)
+        if other := await self._choose_other(parent, [run for run in runs if run.id != parent], parents):
+            warning = (
+                f"the key {self._key!r} resumes {other.label}, which was not started under this parent. "
+                "Give the parent a key too, so that its children are told from those of other parents"
+            )
+            return Target(other, revision, warning=warning)
+        if all(run.external_id != self._external_id for run in runs):
+            return Target(None, revision)
+        scope = external_id_for(self._external_id, self._begin.parent_external_id or str(parent))
+        return Target(None, revision, self._external_id[:FAMILY_DIGITS] + scope[FAMILY_DIGITS:])
+
+    async def _choose_other(
+        self, parent: int, runs: list[AnyObject], parents: dict[int, list[int]]
+    ) -> AnyObject | None:
+        """Return a run of another parent, or of none. A parent without a key is new in every attempt and rank."""
+        backend, revision, attempt = self._backend, self._revision, self._attempt
+        if not self._joining and (not parent or attempt.step == 0):
+            return None
+        ids = sorted({parent}.union(*parents.values()) - {0})
+        keys = await backend.db.fetch_all([backend.keys.tag(each, KEY_TAG) for each in ids], revision)
+        keyed = {each for each, item in zip(ids, keys, strict=True) if item is not None}
+        runs = [
+            run
+            for run in runs
+            if not parents[run.id] or self._begin.parent is None or keyed.isdisjoint([parent, *parents[run.id]])
+        ]
+        for run in runs if self._joining else ():
+            for stored in await read_attempts(backend, run.id, revision):
+                same_restarts = attempt.launch.restarts and attempt.launch.restarts == stored.launch.restarts
+                if attempt.launch.name == stored.launch.name or (same_restarts and not attempt.launch.unique):
+                    return run
+        if attempt.step is not None or not parent:
+            return None if attempt.step == 0 else next(iter(runs), None)
+        # Nothing says that the job has a checkpoint, so the parents must look alike.
+        contexts = await self._read_neighbours(ids, EdgeCode.CONTEXTS)
+        looks = {
+            each.id: (each.name, contexts[each.id]) for each in await backend.reader.read_stored(ids, revision) if each
+        }
+        return next((run for run in runs if all(looks[each] == looks.get(parent) for each in parents[run.id])), None)
 
 
 def describe_run(run: AnyObject, contexts: Sequence[int] = ()) -> Begin:
@@ -180,22 +298,30 @@ class AttemptStarter:
             NotFound: there is no run with that id.
         """
         while True:
-            run, revision = await find_run(self._backend, self._attempt.run)
+            # A header that has an id is being moved to a restored store, and names its run exactly.
+            run, revision, external_id, warning = (
+                Target(*await find_run(self._backend, self._attempt.run))
+                if self._header.id
+                else await find_target(self._backend, self._header)
+            )
             self._progress()
             if run is None:
                 try:
-                    return await self._create()
+                    return await self._create(external_id)
                 except AlreadyExists:
                     continue  # names of runs may repeat, so another process has created it
             with suppress(RunLost, NotFound):  # another attempt, or a deletion, came in between
                 stored = await self._continue(run.id, await read_attempts(self._backend, run.id, revision))
+                if warning:
+                    _logger.warning(warning)
                 return bind_header(self._backend, self._header, run, stored)
 
-    async def _create(self) -> Header:
+    async def _create(self, external_id: str) -> Header:
         assert self._header.begin is not None
         stored = replace(self._record, fence=NO_FENCE, first_step=self._attempt.first_step or self._attempt.step or 0)
+        begin = replace(self._header.begin, external_id=external_id or self._header.begin.external_id)
         run = await create_run(
-            self._backend, self._header.begin, self._lease, lambda txn, identity: self._put(txn, identity, stored)
+            self._backend, begin, self._lease, lambda txn, identity: self._put(txn, identity, stored)
         )
         self.leased = True
         return bind_header(self._backend, self._header, run, stored)
@@ -268,3 +394,5 @@ class AttemptStarter:
 
     def _put(self, txn: TransactionBuilder, identity: int, stored: StoredAttempt) -> None:
         txn.put(self._backend.keys.attempt(identity, stored.key), encode(stored))
+        if isinstance(self._attempt.run, str):
+            record_spool(self._backend, stored.key, txn, identity)

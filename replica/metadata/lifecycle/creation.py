@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 
+from replica.client import KeyValue
 from replica.metadata.backend import Backend
 from replica.metadata.errors import NotFound
 from replica.metadata.lifecycle.experiments import ensure_experiment, experiments_of
@@ -68,7 +69,8 @@ async def create_run(
             await backend.types.expect_kind(context, "context")
             await backend.writer.link(txn, "member", created.id, context)
         if begin.parent is not None:
-            parent = await _parent(backend, txn, begin.parent_external_id or begin.parent)
+            if (parent := await find_parent(backend, begin, txn.peek)) is None:
+                raise NotFound(f"the parent run {begin.parent_external_id or begin.parent} is not in this store")
             await backend.types.expect_kind(parent, "execution")
             await backend.writer.link(txn, "part", created.id, parent)
             for inherited in await experiments_of(backend, txn, parent) if begin.inherits_experiments else ():
@@ -82,10 +84,18 @@ async def create_run(
     return await backend.db.transact("begin execution", build)
 
 
-async def _parent(backend: Backend, txn: TransactionBuilder, parent: int | str) -> int:
-    if isinstance(parent, int):
+async def find_parent(
+    backend: Backend, begin: Begin, read: Callable[[bytes], Awaitable[KeyValue | None]]
+) -> int | None:
+    """Return the id of a run's parent, or None if that has not reached the store."""
+    parent = begin.parent_external_id or begin.parent
+    if not isinstance(parent, str):
         return parent
-    item = await txn.peek(backend.keys.external(parent))
-    if item is None:
-        raise NotFound(f"the parent run {parent} is not in this store")
-    return int(item.value)
+    item = await read(backend.keys.spool(begin.parent_spool)) if begin.parent_spool else None
+    item = item or await read(backend.keys.external(parent))
+    return None if item is None else int(item.value)
+
+
+def record_spool(backend: Backend, key: str, txn: TransactionBuilder, identity: int) -> None:
+    """Record a spool's run, for its children, and so that no copy of the spool creates the run again once deleted."""
+    txn.put(backend.keys.spool(key), b"%d" % identity)

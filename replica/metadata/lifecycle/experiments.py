@@ -8,6 +8,7 @@ from replica.metadata.backend import Backend
 from replica.metadata.errors import NotFound
 from replica.metadata.identifiers import artifact_uri_of, mlflow_experiment_id
 from replica.metadata.model import EXPERIMENT, Context, Execution
+from replica.metadata.objects.past_reader import earlier_states
 from replica.metadata.objects.writer import new_object
 from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.keys import EdgeCode, trailing_id, type_number
@@ -26,6 +27,16 @@ async def read_experiments(backend: Backend, identity: int, revision: int) -> li
     """Return an object's experiments at a revision, in id order."""
     (edges,) = await backend.db.fetch_prefixes([backend.keys.edges_of(identity, EdgeCode.CONTEXTS)], revision)
     return list((await experiments_among(backend, (trailing_id(edge.key) for edge in edges), revision)).values())
+
+
+async def read_named_experiment(backend: Backend, name: str, revision: int) -> tuple[int, list[str]]:
+    """Return the id of the experiment with a name, or 0, and its former names, newest first."""
+    typedef = await backend.types.find_type("context", EXPERIMENT, revision)
+    entry = None if typedef is None else await backend.db.get_key(backend.keys.name(typedef.number, name), revision)
+    if entry is None or (item := await backend.db.get_key(backend.keys.object(int(entry.value)), revision)) is None:
+        return 0, []
+    names = [decode_object(state).name async for state in earlier_states(backend.db, item, revision)]
+    return int(entry.value), [each for each in dict.fromkeys(names) if each and each != name]
 
 
 async def read_contexts(backend: Backend, txn: TransactionBuilder, identity: int) -> list[int]:

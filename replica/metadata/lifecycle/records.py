@@ -38,6 +38,8 @@ class Begin(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Finds a parent that is given by id, also if a restore has given that id to another object."""
     creation_times: list[tuple[int, int]] = []
     """The ids and creation times of the inputs, contexts and parent that were given as objects."""
+    parent_spool: str = ""
+    """The key of the spool of a parent that has no id yet. If it has a caller's key, its external id may change."""
 
 
 class Launch(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

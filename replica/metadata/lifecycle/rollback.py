@@ -169,6 +169,7 @@ class Rebinder:
             contexts=contexts or (["default"] if begin.type == RUN_TYPE and begin.contexts else []),
             parent=await self._find_parent(begin),
             parent_external_id="",
+            parent_spool="",
             tags={PREVIOUS_ID_TAG: str(header.id), **begin.tags},
             time_ms=header.created_ms,
         )

@@ -448,6 +448,10 @@ class Keys:
         """The prefix of the index entries of a type's objects that have a tag with this value."""
         return self.value_index(number, f"tag:{name}") + encode_value(value)
 
+    def spool(self, key: str) -> bytes:
+        """Maps the key of a spool to the id of the run that it was uploaded to. It outlives that run."""
+        return self.origin("spool", key)
+
     def origin(self, source: str, identity: str) -> bytes:
         """Maps an object's id in the source of an import to its id here."""
         return self.origins + encode_text(f"{source}:{identity}")

@@ -9,7 +9,7 @@ from typing import Any
 
 from replica.client.errors import Indefinite, Unavailable
 from replica.metadata.backend import Backend
-from replica.metadata.lifecycle.attempts import find_run
+from replica.metadata.lifecycle.attempts import find_target
 from replica.metadata.lifecycle.records import Header
 from replica.metadata.tracking.independent import resumes_by_id
 from replica.metadata.tracking.launch import same_launch
@@ -29,7 +29,7 @@ async def recover_attempts(
     earlier = [(spooled, header) for spooled, header in _spools(own) if _may_precede(spooled, header, own)]
     if not earlier:
         return
-    run, _ = await find_run(backend, own.ref)
+    run = (await find_target(backend, own)).run
     for spooled, header in earlier:
         progress()
         if header.id and (run is None or (header.id, header.created_ms) != (run.id, run.create_time_ms)):

@@ -11,7 +11,7 @@ from typing import Any
 
 from replica.metadata.backend import Backend
 from replica.metadata.errors import RunLost
-from replica.metadata.lifecycle.attempts import AttemptStarter, find_run, read_attempts
+from replica.metadata.lifecycle.attempts import AttemptStarter, find_target, read_attempts
 from replica.metadata.lifecycle.creation import prepare_run
 from replica.metadata.lifecycle.records import Header
 from replica.metadata.lifecycle.states import end_run, read_owned_run, require_owned_run
@@ -36,7 +36,7 @@ async def is_alone(backend: Backend, header: Header) -> bool:
     attempt = header.attempt
     if header.id or attempt is None or not attempt.launch.rank:
         return False
-    run, revision = await find_run(backend, attempt.run)
+    run, revision, *_ = await find_target(backend, header, joining=True)
     attempts = [] if run is None else await read_attempts(backend, run.id, revision)
     for stored in attempts:
         shares_launch = same_launch(attempt.launch, stored.launch) and stored.launch.rank != attempt.launch.rank

@@ -29,11 +29,13 @@ async def require_files(record: LoggedFile, options: Mapping[str, Any] | None) -
         raise NotFound(f"they were lost in the restore{deleted}")
 
 
-async def require_input(backend: Backend, header: Header, record: Input, identity: int) -> None:
-    """Raise `NotFound` if a restore has given an input's id or name to another object, or may have."""
+async def require_input(backend: Backend, header: Header, record: Input, identity: int, *, replay: bool) -> None:
+    """Raise `NotFound` if a restore or a change of stores has given an input's id or name to another object."""
     store = backend.files.identity
     # A run that started in an outage does not know whether the store was restored before it got there.
     if not (header.restored_ms or (record.exact and store.id != store.original)):
+        if replay and record.exact and not await existed_at(backend, identity, record.time_ms, exact=True):
+            raise NotFound(f"the input {record.ref} was deleted, or belongs to another store")
         return
     time_ms = record.time_ms or header.created_ms  # release 0.4.0 recorded no time
     has_only_old_id = isinstance(record.ref, int) and not record.exact and time_ms < header.restored_ms

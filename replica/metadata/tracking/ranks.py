@@ -18,9 +18,11 @@ from replica.metadata.lifecycle.attempts import (
     StoredAttempt,
     bind_header,
     find_run,
+    find_target,
     read_attempts,
     restarts_since,
 )
+from replica.metadata.lifecycle.creation import record_spool
 from replica.metadata.lifecycle.records import Attempt, Header
 from replica.metadata.lifecycle.resume import already_complete
 from replica.metadata.model import COMPLETE, RUNNING, Execution
@@ -110,7 +112,7 @@ async def join_attempt(backend: Backend, header: Header, *, replay: bool = False
     not_started = AttemptNotStarted(
         f"rank 0 has not started the attempt of rank {rank}. If this process trains on its own, pass rank=0"
     )
-    run, _ = await find_run(backend, attempt.run)
+    run = (await find_target(backend, header, joining=True)).run
     if run is None:
         raise not_started
     if not isinstance(run, Execution):
@@ -137,6 +139,8 @@ async def join_attempt(backend: Backend, header: Header, *, replay: bool = False
         )
         if chosen is not None and (chosen.fence is not None or replay):
             txn.put(claim_key(chosen.key), header.key.encode())
+            if replay:
+                record_spool(backend, header.key, txn, run.id)
             return chosen
         if attempts and restarts_since(attempt.launch, attempts[-1].launch) < 0 and not replay:
             raise resumed_elsewhere(run.id)

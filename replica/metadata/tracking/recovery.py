@@ -34,8 +34,8 @@ class SpooledRun(msgspec.Struct, kw_only=True):
 
     directory: Path
     header: Header | None = None
-    status: Literal["waiting", "running", "unknown", "uploaded", "failed", "discarded"] = "waiting"
-    """``unknown``: a process on another host may still write to it."""
+    status: Literal["waiting", "running", "unknown", "uploaded", "failed", "discarded", "deleted"] = "waiting"
+    """``unknown``: a process on another host may still write to it. ``deleted``: its run was, after an upload."""
     id: int = 0
     state: str = ""
     points: int = 0
@@ -174,6 +174,13 @@ async def upload_run(
     on_success: Literal["unknown", "uploaded"] = "unknown" if run.status == "unknown" else "uploaded"
     run.status, alone = "failed", False
     try:
+        if deleted := await _find_deleted_run(backend, run.header):
+            run.status = "deleted"
+            run.problems.append(
+                f"it was uploaded before, to run {deleted}, which has been permanently deleted. Nothing was added. "
+                f"To remove the spool too: synod md sync --discard {shlex.quote(str(run.directory))}"
+            )
+            return
         alone = on_success == "uploaded" and await is_alone(backend, run.header)
         if alone and (independent or resumes_by_id(run.header)):
             await replay_attempt(backend, run.header)
@@ -204,6 +211,16 @@ async def upload_run(
         run.problems.append(error.reason)
     finally:
         run.id, run.points = uploader.header.id, uploader.points
+
+
+async def _find_deleted_run(backend: Backend, header: Header) -> int:
+    """Return the id of the deleted run to which a spool without an id, or a copy of it, was uploaded; or 0."""
+    if header.id:
+        return 0
+    (item,), revision = await backend.db.snapshot([backend.keys.spool(header.key)])
+    if item is None or await backend.db.get_key(backend.keys.object(int(item.value)), revision):
+        return 0
+    return int(item.value)
 
 
 async def _release_spool(backend: Backend, header: Header, run: SpooledRun) -> Execution | None:

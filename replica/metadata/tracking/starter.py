@@ -102,6 +102,8 @@ class RunStarter:
 
     async def _join(self, header: Header) -> Participant:
         spec = self._spec
+        if spec.deferrable and header.attempt is not None:  # the experiment and the parent qualify a key
+            header = replace(header, begin=replace(self._begin, time_ms=header.attempt.time_ms))
         if not spec.config.offline:
             header = await wait_to_join(self._backend, header)
         if header.id:

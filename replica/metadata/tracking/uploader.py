@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
@@ -20,7 +21,7 @@ from replica.client.transport.interface import is_starting
 from replica.metadata.backend import Backend
 from replica.metadata.errors import AlreadyExists, NotFound, RunLost, UnitTooLarge, WrongState
 from replica.metadata.lifecycle.attempts import AttemptStarter, bind_run
-from replica.metadata.lifecycle.creation import built_in_types, create_run, prepare_run
+from replica.metadata.lifecycle.creation import built_in_types, create_run, prepare_run, record_spool
 from replica.metadata.lifecycle.media import IMAGES_TAG, TABLES_TAG, write_media
 from replica.metadata.lifecycle.outputs import Publication
 from replica.metadata.lifecycle.records import ERROR_CHARACTERS_MAX, End, Header
@@ -122,6 +123,7 @@ class Uploader:
         self._live = live
         self.backfill: Backfill | None = None
         self._prune_problem = ""
+        self._late_inputs: set[str] = set()
         self._for_files: Uploader | None = None
         self._positions: dict[int, Position] = {}
         self._verified = heartbeat is not None and header.id != 0
@@ -176,14 +178,26 @@ class Uploader:
             if starter.leased and heartbeat is not None:
                 heartbeat.attach()
             return starter.leased
+        extend = partial(record_spool, self.backend, self.header.key) if heartbeat is None else None
         try:
-            self.header = bind_run(self.backend, self.header, await create_run(self.backend, begin, lease))
+            self.header = bind_run(self.backend, self.header, await create_run(self.backend, begin, lease, extend))
         except AlreadyExists as error:  # its external id is unique to it
+            if self._replay:
+                await self._refuse_imported(error.id)
             self.header = bind_run(self.backend, self.header, await self.backend.reader.get(error.id))
             return False
         if heartbeat is not None:
             heartbeat.attach()
         return True
+
+    async def _refuse_imported(self, identity: int) -> None:
+        """Raise `RunLost` for a run that came from another store, without the cursors that say what it has."""
+        keys = self.backend.keys
+        (imported, uploaded), _ = await self.backend.db.snapshot(
+            [keys.provenance(identity), keys.spool(self.header.key)]
+        )
+        if imported is not None and uploaded is None:
+            raise RunLost(f"the store has run {identity} from an import or a restore, so nothing was uploaded again")
 
     def note_answer(self) -> None:
         """Record that the store has answered a request on behalf of this run."""
@@ -426,13 +440,25 @@ class Uploader:
                 case Tags(values):
                     await backend.tags.write_tags(txn, run, values)
                 case Input(ref, role):
-                    used = ref if isinstance(ref, int) else (await backend.resolver.resolve(ref, at=txn.revision)).id
-                    await require_input(backend, self.header, record, used)
+                    used = ref if isinstance(ref, int) else await self._resolve_input(ref, txn.revision)
+                    await require_input(backend, self.header, record, used, replay=self._replay)
                     await backend.types.expect_kind(used, "artifact")
                     await backend.writer.link(txn, "input", used, run, role)
             txn.touched[run] = None
 
         return {Params: "log parameters", Tags: "tag"}.get(type(record), "put input"), write
+
+    async def _resolve_input(self, name: str, revision: int) -> int:
+        """Return the id of an input, and report it if its name may have meant another artifact when it was logged."""
+        used = await self.backend.resolver.resolve(name, at=revision)
+        is_fixed = name in {used.name, used.label} or name.lstrip("#").isdecimal()
+        if self._replay and not is_fixed and name not in self._late_inputs:
+            self._late_inputs.add(name)
+            self._report(
+                f"run {self.header.id}: its input {name!r} is recorded as {used.label}, which has that name now. "
+                "If the name has moved since, the run used another artifact; to avoid this, log a version's number"
+            )
+        return used.id
 
     async def store_copy(self, log: Log, record: LoggedFile) -> LoggedFile:
         """Upload the record's files if they are still in the spool, and return the updated record."""

@@ -17,6 +17,7 @@ def create_experiment(world, *, name):
 def rename_experiment(world, *, experiment, name):
     with accepted_if(not experiment.deleted and world.model.find_experiment(name) in {None, experiment}):
         world.mlflow("POST experiments/update", experiment_id=str(experiment.id), new_name=name)
+        experiment.former_names.insert(0, experiment.name)
         experiment.name = name
 
 

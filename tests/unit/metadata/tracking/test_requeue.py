@@ -9,8 +9,10 @@ from itertools import count, permutations
 
 import pytest
 from click.testing import CliRunner
+from msgspec.structs import replace
 
 import synod
+from replica.cli.md import space
 from replica.cli.md.tracking import sync
 from replica.metadata import InvalidValue, NotFound, RunLost, WrongState, fluent
 from replica.metadata.check import check
@@ -138,6 +140,126 @@ def test_a_child_does_not_join_a_deleted_experiment(job):
     with job.start(key=None, experiment="sweep") as parent:
         job.md.update(job.md.contexts_of(parent.id)[0], custom={DELETED_PROPERTY: 1})
         assert [each.name for each in job.md.contexts_of(job.start(parent=parent).id)] == ["default"]
+
+
+def losses(job, run):
+    return [point.value for point in job.md.metric(run, "loss")]
+
+
+def children_losses(job):
+    return {run.name: [losses(job, child) for child in job.md.child_runs(run)] for run in job.md.find("synod.run")}
+
+
+@pytest.mark.parametrize("offline", [False, True])
+def test_the_key_of_a_child_belongs_to_its_parent(job, offline):
+    for name, step, value in [("a", 0, 1), ("b", 0, 2), ("a", 1, 3), ("b", None, 4)]:
+        parent = job.start(name=name, key=name, offline=offline)
+        child = log(job.start(name=f"fold of {name}", parent=parent, step=step, offline=offline), [value] * 2)
+        log(job.start(key="inner", parent=child, offline=offline), [value]).finish(PREEMPTED)
+        for run in (child, parent):
+            run.finish(PREEMPTED)
+    assert job.sync() == []
+    found = children_losses(job)
+    assert (found["a"], found["b"]) == ([[1, 3, 3]], [[2, 2, 4, 4]])
+    assert (found["fold of a"], found["fold of b"]) == ([[1, 3]], [[2, 4]])
+
+
+def test_a_child_of_parents_without_keys_continues_the_newest_one_but_empties_none(job, caplog):
+    for name, step, value in [("a", 0, 1), ("b", 0, 2), ("c", 1, 3), ("d", None, 4)]:
+        with job.start(name=name, key=None) as parent, job.start(name="rank 1", key=None) as other_parent:
+            child = log(job.start(parent=parent, step=step, attempt=name, rank=0), [value] * 2)
+            with job.start(parent=other_parent, step=step, attempt=name, rank=1) as rank:
+                assert rank.id == child.id
+            child.finish(PREEMPTED)
+    found = children_losses(job)
+    assert [found[name] for name in "abcd"] == [[[1, 1]], [[2, 3, 3]], [], [[4, 4]]]
+    assert caplog.text.count("Give the parent a key") == 1
+
+
+@pytest.mark.parametrize("offline", [False, True])
+def test_a_key_survives_the_renaming_of_its_experiment(job, caplog, offline):
+    log(job.start(experiment="first"), [1, 1]).finish(PREEMPTED)
+    for name in ("second", "third"):
+        job.md.update(job.md.contexts_of(job.run)[0], name=name)
+    run = log(job.start(experiment="third", step=1, attempt="a", rank=0, offline=offline), [2])
+    job.start(experiment="third", attempt="a", rank=1, offline=offline).finish()
+    job.start(experiment="third", key="child", parent=run, offline=offline).finish()
+    run.finish(PREEMPTED)
+    assert job.sync() == []
+    job.md.delete(*job.md.child_runs(job.md.find("synod.run", "tags.\"synod.key\" = '17'")[0]))
+    assert "no longer in" not in caplog.text
+    log(job.start(experiment="first"), [3]).finish()
+    assert job.values() == [1, 2, 3]
+    assert "no longer in the experiment 'first'" in caplog.text
+
+
+@pytest.mark.parametrize("key", [None, 17])
+def test_a_copy_of_a_spool_does_not_bring_a_deleted_run_back(job, home, tmp_path, key):
+    for rank in (0, 1) if key else (0,):
+        log(job.start(key=key, rank=rank, params={"lr": 1}, offline=True), [1], f"rank{rank}").finish(PREEMPTED)
+    copy = shutil.copytree(home / "spool", tmp_path / "copy")
+    assert job.sync() == []
+    job.md.delete(job.run)
+    log(job.start(), [2]).finish(PREEMPTED)
+    result = CliRunner().invoke(sync, [str(copy), "--endpoints", job.store.url])
+    assert (result.exit_code, result.output.count("permanently deleted")) == (0, 2 if key else 1)
+    assert (job.md.params(job.run), job.md.metric_names(job.run)) == ({}, ["loss"])
+    assert spooled_runs([copy])
+
+
+def test_a_copy_of_a_spool_does_not_repeat_the_points_of_a_restored_run(job, home, tmp_path):
+    log(job.start(key=None, offline=True), [1, 2]).finish(PREEMPTED)
+    copy = shutil.copytree(home / "spool", tmp_path / "copy")
+    with synod.connect("memory:") as other:
+        other.call(lambda store: job.upload(store, []))
+        synod.Metadata(other, prefix=job.prefix).backup(tmp_path / "backup")
+    job.md.restore(tmp_path / "backup")
+    problems = job.sync(copy)
+    assert job.values() == [1, 2]
+    assert "from an import" in problems[0]
+
+
+def test_sync_reports_an_input_whose_name_may_have_moved(job):
+    job.md.define_type("Data")
+    job.md.alias("current", job.md.put_artifact("Data", name="old"))
+    with job.start(offline=True) as run:
+        run.log_input("current")
+        run.log_input("Data:old")
+    job.md.alias("current", job.md.put_artifact("Data", name="new"))
+    (problem,) = job.sync()
+    assert "'current' is recorded as Data:new" in problem
+
+
+def test_an_input_from_another_store_is_not_taken_for_the_artifact_with_its_id(job):
+    job.md.define_type("Data")
+    here = job.md.put_artifact("Data")
+    with job.start(offline=True) as run:
+        run.log_input(replace(here, create_time_ms=here.create_time_ms - 1))
+    (problem,) = job.sync()
+    assert "another store" in problem
+    assert not job.md.edges(here)
+
+
+def test_a_child_shares_the_file_store_of_its_parent(job, tmp_path):
+    where = {"endpoints": f"file:{tmp_path}/store", "key": None, "exit_timeout_s": 1}
+    parent = job.start(**where)
+    job.start(parent=parent, **where).finish()
+    child = job.start(parent=parent, **where)
+    parent.finish()
+    log(child, [1]).finish()
+    assert not spooled_runs()
+    with synod.connect(where["endpoints"]) as store:
+        assert len(synod.Metadata(store, prefix=job.prefix).child_runs(parent.id)) == 2
+
+
+@pytest.mark.parametrize(("command", "options"), [(space.delete, []), (space.prune, ["--keep", "1"])])
+def test_a_deletion_by_name_says_that_other_runs_have_that_name(job, command, options):
+    for name in ("it's", "it's", "alone"):
+        job.start(name=name, key=None).finish()
+    for name, warns in (("it's", True), ("alone", False)):
+        where = ["--endpoints", job.store.url, "--prefix", job.prefix]
+        result = CliRunner().invoke(command, [f"synod.run:{name}", *options, *where])
+        assert (result.exit_code, "several objects" in result.output) == (0, warns)
 
 
 def test_bad_arguments_are_refused(job):
