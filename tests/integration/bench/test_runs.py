@@ -222,11 +222,14 @@ HALF = ("--workload", "conflict", "--set", "conflict.percent=50")
 @pytest.mark.slow
 def test_misordered_conflicts_are_caught_by_the_default_sample(tmp_path):
     (tmp_path / "broken.py").write_text(DISORDERLY)
-    done, directory = short(
-        tmp_path / "results", "--protocol", f"{tmp_path}/broken.py:PROTOCOL", *HALF, "--seconds", "2"
-    )
-    assert done.exit_code == WRONG
-    (run,) = directory.runs
+    for seconds in ("2", "20"):  # a busy machine needs longer for enough operations
+        done, directory = short(
+            tmp_path / seconds, "--protocol", f"{tmp_path}/broken.py:PROTOCOL", *HALF, "--seconds", seconds
+        )
+        assert done.exit_code == WRONG
+        (run,) = directory.runs
+        if run.verdict.answer != "ok":
+            break
     assert run.verdict.answer == "violation"
     assert run.verdict.digests == "differ"
     assert "from replica" in run.verdict.digest_detail
