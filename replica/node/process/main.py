@@ -17,7 +17,7 @@ import click
 from replica.addresses import join_address, split_address
 from replica.node.config import NodeConfig
 from replica.node.errors import NodeFailure
-from replica.node.process.preflight import warn_of_shared_file_system
+from replica.node.process.preflight import warn_of_default_listeners, warn_of_shared_file_system
 from replica.node.replica import GatewayFactory, Replica
 from replica.node.telemetry.logs import configure_standard_logging, make_logger
 from replica.output import printable
@@ -67,6 +67,7 @@ async def _serve(config: NodeConfig, reread: Callable[[], NodeConfig], make_gate
         loop.add_signal_handler(number, stop_requested.set)
     warn_of_readable_secrets(config.security, logger)
     warn_of_shared_file_system(Path(config.data), logger)
+    warn_of_default_listeners(config, logger)
     try:
         replica = Replica(config, logger, make_gateway)
         loop.add_signal_handler(signal.SIGHUP, reload, replica, reread)

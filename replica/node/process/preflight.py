@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from replica.node.clients.access import TokenFileError, Tokens
-from replica.node.config import NodeConfig
+from replica.node.config import Listen, NodeConfig, split_address
 from replica.node.maintenance.certificates import CertificateCheck
 from replica.node.telemetry.health_state import Check
 from replica.node.telemetry.logs import Logger
@@ -17,7 +17,7 @@ from replica.storage.data_directory import is_formatted, read_identity
 from replica.storage.errors import StorageError
 from replica.transport.security import Credentials, TlsFiles, replica_name
 
-__all__ = ["file_problems", "warn_of_shared_file_system"]
+__all__ = ["file_problems", "warn_of_default_listeners", "warn_of_shared_file_system"]
 
 
 def warn_of_shared_file_system(data: Path, log: Logger) -> None:
@@ -30,6 +30,24 @@ def warn_of_shared_file_system(data: Path, log: Logger) -> None:
             data=str(data),
             file_system=kind,
         )
+
+
+def warn_of_default_listeners(config: NodeConfig, log: Logger) -> None:
+    """Log a warning for each listener that has its default address, while others are told to connect elsewhere."""
+    if (member := config.member(config.replica)) is None:
+        return
+    for name, advertised in (("peer", member.peer), ("client", config.advertise.client or member.client)):
+        if not advertised or (listen := getattr(config.listen, name)) != getattr(Listen(), name):
+            continue
+        (host, port), (own_host, own_port) = split_address(advertised), split_address(listen)
+        if port != own_port or host not in {own_host, "localhost"}:
+            log.warning(
+                "the replica listens at the default address, so it is unreachable at the advertised one unless that "
+                "is forwarded; to listen there, add --set FIELD=ADVERTISED",
+                field=f"listen.{name}",
+                listen=listen,
+                advertised=advertised,
+            )
 
 
 def file_problems(config: NodeConfig) -> Iterator[str]:

@@ -2,11 +2,13 @@
 
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from replica.consensus.interface import ConfigurationError
 from replica.node.config import load_config, split_address
+from replica.node.process import preflight
 
 MINIMAL = """
 cluster = "demo"
@@ -171,3 +173,19 @@ def test_an_address_without_host_or_port_is_refused(text):
 
 def test_an_ipv6_address_is_written_in_brackets():
     assert split_address("[::1]:80") == ("::1", 80)
+
+
+@pytest.mark.parametrize(
+    ("flags", "fields"),
+    [
+        ({"members": "1=localhost:7101/127.0.0.1:7001"}, []),
+        ({"members": "1=127.0.0.1:21101/127.0.0.1:21001"}, ["listen.peer", "listen.client"]),
+        ({"members": "1=node-1:7101"}, ["listen.peer"]),
+        ({"members": "1=node-1:21101", "listen.peer": "0.0.0.0:7101"}, []),
+        ({"advertise.client": "node-1:7001"}, ["listen.client"]),
+    ],
+)
+def test_a_default_listen_address_that_is_not_the_advertised_one_gets_a_warning(write, flags, fields):
+    log = Mock()
+    preflight.warn_of_default_listeners(load_config(write(), flags=flags), log)
+    assert [call.kwargs["field"] for call in log.warning.call_args_list] == fields
