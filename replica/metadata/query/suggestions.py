@@ -35,6 +35,8 @@ def warn_of_mlflow_terms(node: Node | None) -> None:
     for each in conditions_in(node):
         if (each.field.entity, each.field.key) == ("tags", "mlflow.runName"):
             logger.warning("the tag mlflow.runName exists only in MLflow's API: use the field name in this filter")
+        elif (each.field.entity, each.field.key) == ("tags", "mlflow.parentRunId"):
+            logger.warning("only runs from MLflow's clients have the tag mlflow.parentRunId: use child_runs() for all")
         elif (each.field.entity, each.field.key) == ("", "state") and not each.operator.endswith("LIKE"):
             for given in each.constants:
                 if (state := _STATES.get(given.upper(), given)) != given:

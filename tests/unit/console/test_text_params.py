@@ -76,6 +76,7 @@ async def test_a_hash_that_spells_a_number_keeps_its_text_when_it_is_alone(conso
         ("state NOT IN ('FAILED', 'KILLED')", "use 'CANCELED'"),
         ("state != 'failed'", "use 'FAILED'"),
         ("tags.mlflow.runName = 'a'", "use the field name"),
+        ("tags.mlflow.parentRunId = 'a'", "use child_runs()"),
         ("state = 'COMPLETE' AND tags.state = 'FINISHED'", ""),
     ],
 )
