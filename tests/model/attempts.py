@@ -8,7 +8,7 @@ A record is one of ``("point", name, step, value)``, ``("param", name, value)``,
 import math
 
 from tests.model.promotions import record_moves
-from tests.model.records import COMPLETE, FAILED, PURGED, RUNNING, File, set_tag
+from tests.model.records import COMPLETE, FAILED, PURGED, RUNNING, File, History, set_tag
 
 
 def find_keyed_run(model, attempt):
@@ -99,9 +99,10 @@ def _apply(model, attempt, record):
             run.files.append(File(name, content, (attempt.started, time), step=step))
         case ("model", name, content, time, keep, alias):
             version = model.add_version(name, content, run, order=(attempt.started, time))
-            if alias:
+            if alias and version.model.histories.get(alias, History()).changed < time:
                 version.model.aliases[alias] = version
                 record_moves(model)
+                version.model.histories[alias].changed = time
             if keep:
                 model.prune_versions(run, keep, name)
         case ("traceback",):

@@ -84,6 +84,8 @@ class History:
     """The versions that entered a stage, with the stages that they came from."""
     to_undo: list[tuple[Version | None, int]] = field(default_factory=list)
     """For each move that a rollback has not undone, the target and the number of `entries` before it."""
+    changed: int = 0
+    """When the last move was made, or logged."""
 
 
 @dataclass(eq=False)

@@ -104,7 +104,14 @@ class AliasStore:
         return target
 
     async def write_alias(
-        self, txn: TransactionBuilder, alias: str, target: int | None, *, asset: int = 0, is_rollback: bool = False
+        self,
+        txn: TransactionBuilder,
+        alias: str,
+        target: int | None,
+        *,
+        asset: int = 0,
+        is_rollback: bool = False,
+        logged_ms: int = 0,
     ) -> None:
         """Move or remove an alias, and record that. ``asset`` spares a read if the caller knows the alias's asset."""
         item = await txn.get(self._keys.alias(alias))
@@ -119,7 +126,13 @@ class AliasStore:
         if not asset and (name := alias.rpartition("@")[0]) and (owner := await txn.get(self._keys.asset_name(name))):
             asset = int(owner.value)
         self._log.record_alias(
-            txn, asset, alias, await self._write(txn, alias, target), target, is_rollback=is_rollback
+            txn,
+            asset,
+            alias,
+            await self._write(txn, alias, target),
+            target,
+            is_rollback=is_rollback,
+            logged_ms=logged_ms,
         )
 
     async def write_rename(self, txn: TransactionBuilder, asset: int, alias: str, new_alias: str | None) -> None:

@@ -240,8 +240,15 @@ class ModelStore:
         return len(aliases) > ALIASES_PER_TRANSACTION
 
     async def write_output(
-        self, txn: TransactionBuilder, run: int, name: str, aliases: Sequence[str] | None, **fields: Any
-    ) -> None:
+        self,
+        txn: TransactionBuilder,
+        run: int,
+        name: str,
+        aliases: Sequence[str] | None,
+        *,
+        logged_ms: int = 0,
+        **fields: Any,
+    ) -> Artifact:
         """Register a run's upload: with ``aliases`` as a model's next version, else as a file. Its type is defined."""
         serial, properties = await self._db.serial(), fields.pop("properties", {})
         if aliases is None:
@@ -250,10 +257,11 @@ class ModelStore:
             asset = await self._assets.ensure_asset(txn, "model", name, serial)
             created = await self._assets.add_version(txn, asset, properties=properties, **fields)
             for alias in aliases:
-                await self._aliases.write_alias(txn, alias, created.id, asset=asset.id)
+                await self._aliases.write_alias(txn, alias, created.id, asset=asset.id, logged_ms=logged_ms)
         if (path := parse_path(created.uri)) is not None and path.kind == "upload":
             await self._writer.files.register(txn, created.uri, properties)
         await self._writer.link_outputs(txn, run, {created.id: "file" if aliases is None else "model"})
+        return created
 
 
 def is_registered(asset: Asset) -> bool:

@@ -44,6 +44,8 @@ class PromotionRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     action: str = ""
     time_ms: int = 0
     user: str = ""
+    logged_ms: int = 0
+    """When a run logged the move, which may have waited in its spool until `time_ms`."""
 
 
 decode_promotion: Final = msgspec.msgpack.Decoder(PromotionRecord).decode
@@ -73,6 +75,7 @@ class PromotionLog:
         after: int | None,
         *,
         is_rollback: bool = False,
+        logged_ms: int = 0,
     ) -> None:
         """Record a move of an alias, given the item that it replaces. ``asset`` is 0 if the alias belongs to none."""
         record = PromotionRecord(
@@ -81,8 +84,25 @@ class PromotionLog:
             after=after,
             replaced=0 if before is None else before.mod_revision,
             is_rollback=is_rollback,
+            logged_ms=logged_ms,
         )
         self._append(txn, asset, record)
+
+    async def last_change_ms(self, txn: TransactionBuilder, asset: int, alias: str) -> int:
+        """Return when the last change of an asset's alias was requested, or 0 if it has had none."""
+        item = await txn.get(self._keys.alias(alias))
+        history = self._keys.promotion_history(asset, alias.rpartition("@")[2], is_stage=False)
+        time_ms, target = 0, None if item is None else int(item.value)
+        async for page in self._db.scan(history, prefix_end(history), txn.revision, reverse=True, page=2):
+            records = (decode_promotion(each.value) for each in page)
+            if move := next((each for each in records if each.before != each.after), None):  # not a rename
+                time_ms = move.logged_ms or move.time_ms
+                if move.after == target:
+                    return time_ms
+                break
+        # An earlier release records no move, but cannot have made one before its target existed.
+        found = await self._reader.read_stored([target], txn.revision) if target else []
+        return max([time_ms, *(each.create_time_ms for each in found if each is not None)])
 
     async def record_stages(self, txn: TransactionBuilder, moves: Sequence[StageMove], rolled_back: str = "") -> None:
         """Record moves of one model's versions, in each active stage that one of them enters or leaves."""

@@ -11,7 +11,7 @@ from replica.metadata.arguments import as_int, as_text, id_of, one_of
 from replica.metadata.backend import Backend
 from replica.metadata.errors import InvalidValue, logger, missing_object
 from replica.metadata.model import AnyObject, Artifact, Kind, Ref
-from replica.metadata.space.checkpoints import superseded
+from replica.metadata.space.checkpoints import read_superseded
 from replica.metadata.space.collector import FileCollector, Policy
 from replica.metadata.space.executor import PlanExecutor, Selector
 from replica.metadata.space.planner import Keep, Refuse, Scope
@@ -146,9 +146,8 @@ class Deleter:
 
         async def select(revision: int) -> list[int]:
             await backend.reader.get(run, at=revision)
-            return superseded(
-                await backend.reader.neighbours(run, EdgeCode.OUTPUTS, revision, Artifact), count, pattern
-            )
+            outputs = await backend.reader.neighbours(run, EdgeCode.OUTPUTS, revision, Artifact)
+            return await read_superseded(backend.db, outputs, count, pattern, revision)
 
         return await delete_selection(
             backend, select, Scope(sweep=True), await default_policy(self._backend.db, storage_options), dry_run=dry_run

@@ -32,7 +32,7 @@ from replica.metadata.model import (
     now_ms,
 )
 from replica.metadata.objects.file_registry import path_of, reference_of
-from replica.metadata.space.checkpoints import superseded
+from replica.metadata.space.checkpoints import read_superseded
 from replica.metadata.space.collector import GROUPS_IN_FLIGHT, FileCollector, Policy, Survey
 from replica.metadata.space.deleter import default_policy, validate_retention
 from replica.metadata.space.executor import PlanExecutor, Selector
@@ -202,7 +202,7 @@ class GarbageCollector:
 
         async def select(run: int) -> list[int]:
             outputs = await self._backend.reader.neighbours(run, EdgeCode.OUTPUTS, revision, Artifact)
-            return superseded(outputs, keep, pattern)
+            return await read_superseded(self._backend.db, outputs, keep, pattern, revision)
 
         return [identity for ids in await map_concurrently(select, runs, GROUPS_IN_FLIGHT) for identity in ids]
 

@@ -129,6 +129,7 @@ class Recorder:
         """Kept for a restored store that lacks them, since the log's first segments may be gone by then."""
         self.replay: Replay | None = None
         """Receives the points and media too."""
+        self._model_time_ms = 0
         self._metric_names: set[str] = set()
         self._warned: set[str] = set()
         self._notes: list[LoggedFile] = []
@@ -350,7 +351,14 @@ class Recorder:
         record = LoggedFile(
             name, f"m-{uuid.uuid4().hex}", model=True, aliases=full, properties=validate_custom(properties)
         )
-        return self._file(path, record, keep, None, background=background)
+        return self._file(path, self._with_time(record), keep, None, background=background)
+
+    def _with_time(self, record: LoggedFile) -> LoggedFile:
+        """Give a model the current time, which keeps this process's order even if the clock steps back."""
+        if not record.model:
+            return record
+        self._model_time_ms = max(self._model_time_ms, now_ms())
+        return msgspec.structs.replace(record, time_ms=self._model_time_ms)
 
     def _file(
         self, source: Any, record: LoggedFile, keep: int | None, pattern: str | None, *, background: bool
@@ -403,7 +411,7 @@ class Recorder:
                 if (target := self._target()) is None:
                     background = True  # so that `flush` waits for it, as it does for the run's other records
                     raise StorageUnreachable(f"the store does not answer where {record.name} belongs")
-                record = store_files(record, path, self.header, target)
+                record = self._with_time(store_files(record, path, self.header, target))
             except UnusableSource:
                 raise
             except UploadFailed as error:

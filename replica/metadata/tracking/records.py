@@ -72,6 +72,8 @@ class LoggedFile(msgspec.Struct, frozen=True, array_like=True, tag=4):
     """Only media have one. Their copies are not flushed to disk, so `digest` is set from the start."""
     relative: bool = False
     """As in `Points`."""
+    time_ms: int = 0
+    """When a model was logged. Release 0.4.0 did not record it."""
 
 
 Record: TypeAlias = Points | Params | Tags | Input | LoggedFile | End

@@ -31,7 +31,7 @@ from replica.metadata.metrics.appender import WriterCursor
 from replica.metadata.model import COMPLETE, FAILED, FILE_TYPE, MODEL_TYPE, WRITER_PROPERTY, Artifact, Execution
 from replica.metadata.objects import staging
 from replica.metadata.objects.params import put_params, write_params
-from replica.metadata.space.checkpoints import superseded
+from replica.metadata.space.checkpoints import read_superseded
 from replica.metadata.space.deleter import default_policy, delete_selection
 from replica.metadata.space.planner import Scope
 from replica.metadata.space.reports import REASONS
@@ -42,6 +42,7 @@ from replica.metadata.tracking.backfill import Backfill, plan_backfill
 from replica.metadata.tracking.file_uploader import FileRegistrar, FileUploader, waiting_files
 from replica.metadata.tracking.files import UnusableSource, UploadFailed, root_of_upload, store_files
 from replica.metadata.tracking.heartbeat import Heartbeat
+from replica.metadata.tracking.late_models import ModelRegistrar
 from replica.metadata.tracking.losses import predates_restore, report_gap, require_files, require_input
 from replica.metadata.tracking.ranks import join_attempt
 from replica.metadata.tracking.recorder import Recorder
@@ -124,6 +125,7 @@ class Uploader:
         self.backfill: Backfill | None = None
         self._prune_problem = ""
         self._late_inputs: set[str] = set()
+        self._models = ModelRegistrar(report, replay=replay)
         self._for_files: Uploader | None = None
         self._positions: dict[int, Position] = {}
         self._verified = heartbeat is not None and header.id != 0
@@ -223,6 +225,12 @@ class Uploader:
             RunLost: the run was resumed or deleted, or may not complete.
             UploadFailed: some files cannot be written to their storage; the others are committed.
         """
+        try:
+            return await self._upload(log)
+        finally:
+            self._models.flush()
+
+    async def _upload(self, log: Log) -> Cursor:
         await self.register()
         if log.writer not in self._positions:
             await self._reload(log)
@@ -347,6 +355,8 @@ class Uploader:
                 what = f"{record.name} (its files are at {record.uri})" if isinstance(record, LoggedFile) else record
                 self._report(f"run {self.header.id}: the store rejected {what}: {error.reason}")
         else:
+            if isinstance(record, LoggedFile) and record.model and applied:
+                self._models.note_committed(self.backend, record)
             if isinstance(record, LoggedFile) and record.keep:
                 await self._prune(record)
         return applied
@@ -358,9 +368,8 @@ class Uploader:
         async def select(revision: int) -> list[int]:
             self._answered_at = now()
             outputs = await backend.reader.neighbours(run, EdgeCode.OUTPUTS, revision, Artifact)
-            return superseded(
-                (output for output in outputs if bool(output.asset) == record.model), record.keep, record.pattern
-            )
+            own = [output for output in outputs if bool(output.asset) == record.model]
+            return await read_superseded(backend.db, own, record.keep, record.pattern, revision)
 
         try:
             policy = await default_policy(backend.db, self._storage_options, record.location)
@@ -430,8 +439,13 @@ class Uploader:
                 fields["properties"] = stored.properties | {WRITER_PROPERTY: f"{attempt.owner}/{attempt.launch.rank}"}
             if (step := stored.step) is not None:
                 return "log artifact", lambda txn: write_media(backend, txn, run, stored.name, step, **fields)
-            action, aliases = ("log model", stored.aliases) if stored.model else ("log artifact", None)
-            return action, lambda txn: backend.models.write_output(txn, run, stored.name, aliases, **fields)
+            if stored.model:
+                return "log model", lambda txn: self._models.write(backend, txn, run, stored, **fields)
+
+            async def write_file(txn: TransactionBuilder) -> None:
+                await backend.models.write_output(txn, run, stored.name, None, **fields)
+
+            return "log artifact", write_file
 
         async def write(txn: TransactionBuilder) -> None:
             match record:

@@ -10,6 +10,9 @@ import synod
 from replica.console.artifacts.root import ArtifactRoot
 from replica.console.artifacts.tree import FileTree, Mount
 from replica.metadata.assets.file_tree import to_layer
+from replica.metadata.model import now_ms
+from replica.metadata.tracking import late_models, recorder
+from replica.metadata.tracking.recovery import spooled_runs, upload_run
 from replica.metadata.transfer.exporter import export
 from replica.metadata.transfer.importer import import_records
 from tests.unit.metadata.tracking.test_requeue import PREEMPTED, job, local_store  # noqa: F401 - fixtures
@@ -131,3 +134,68 @@ def test_a_directory_and_a_shard_inside_it_form_one_checkpoint(job, tmp_path):  
             log_shard(run, tmp_path, f"step-{step}", "0.pt", "", keep=2, pattern="step-*")
             run.log_artifact(b"shard", f"step-{step}/1.pt", keep=2, pattern="step-*")
     assert list(job.md.files(job.run)) == ["step-1", "step-1/1.pt", "step-2", "step-2/1.pt"]
+
+
+def log_model(run, tmp_path, *labels):
+    (weights := tmp_path / "weights").write_bytes(b"weights")
+    for label in labels:
+        next_millisecond()
+        run.log_model(weights, "net", aliases="prod", properties={"label": label})
+    run.finish()
+    next_millisecond()
+
+
+def next_millisecond():
+    began = now_ms()
+    while now_ms() == began:
+        pass
+
+
+@pytest.mark.parametrize("change", ["log", "move", "remove"])
+def test_a_late_spool_does_not_undo_a_later_change_of_an_alias(job, start, tmp_path, change):  # noqa: F811
+    log_model(job.start(key=None), tmp_path, "first", "second")
+    log_model(start(0, key=None), tmp_path, "older", "old")
+    if change == "log":
+        log_model(job.start(key=None), tmp_path, "new")
+    else:
+        job.md.alias("net@prod", "net@1" if change == "move" else None)
+    before = job.md.aliases()
+    alias, *latest = job.sync(tmp_path / "node-0")
+    assert job.md.aliases() == before
+    assert (last := job.md.resolve("net")).custom["label"] == "old"
+    assert alias.endswith(f"synod md alias net@prod {last.name}")
+    assert ["net@latest" in each and "net@3" in each for each in latest] == [True] * (change == "log")
+
+
+@pytest.mark.parametrize("order", [(0, 1), (1, 0)])
+def test_an_alias_ends_at_the_model_that_was_logged_last(job, start, tmp_path, order):  # noqa: F811
+    for node in range(2):
+        log_model(start(node, key=None), tmp_path, f"{node}a", f"{node}b")
+    problems = [problem for node in order for problem in job.sync(tmp_path / f"node-{node}")]
+    assert job.md.resolve("net@prod").custom["label"] == "1b"
+    assert any("synod md alias" in problem for problem in problems) == (order == (1, 0))
+
+
+def test_spools_that_are_synced_together_and_in_order_need_no_report(job, start, tmp_path):  # noqa: F811
+    for node in range(2):
+        log_model(start(0, key=None), tmp_path, f"{node}a", f"{node}b")
+    runs = spooled_runs([tmp_path / "node-0"])
+    for run in runs:
+        job.store.call(lambda store, run=run: upload_run(job.md._inner(store).backend, run))
+    assert [run.problems for run in runs] == [[], []]
+
+
+def test_a_clock_that_steps_back_does_not_reorder_the_models_of_a_run(job, start, tmp_path, monkeypatch):  # noqa: F811
+    run, ticks = start(0), itertools.count(now_ms(), -1000)
+    monkeypatch.setattr(recorder, "now_ms", lambda: next(ticks))
+    log_model(run, tmp_path, "first", "last")
+    assert not job.sync(tmp_path / "node-0")
+    assert job.md.resolve("net@prod").custom["label"] == "last"
+
+
+def test_a_live_run_does_not_undo_a_change_during_its_outage(job, tmp_path, monkeypatch, caplog):  # noqa: F811
+    log_model(job.start(key=None), tmp_path, "new")
+    monkeypatch.setattr(recorder, "now_ms", lambda: now_ms() - 2 * late_models.LATE_MS)
+    log_model(job.start(key=None), tmp_path, "old")
+    assert job.md.resolve("net@prod").custom["label"] == "new"
+    assert "synod md alias net@prod net@2" in caplog.text

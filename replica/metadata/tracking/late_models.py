@@ -1,0 +1,84 @@
+"""Registers the models of a spool, which may arrive after newer models or later changes of their aliases.
+
+An alias moves only if its last change was requested before the model was logged, by the clocks of the two clients.
+Versions are numbered on arrival, so a late one does become ``latest``. Both cases are reported.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Callable
+from typing import Any, Final
+
+from replica.metadata.backend import Backend
+from replica.metadata.model import PUBLISHED, now_ms
+from replica.metadata.storage.keys import EdgeCode
+from replica.metadata.storage.transaction import TransactionBuilder
+from replica.metadata.tracking.records import LoggedFile
+
+LATE_MS: Final = 5000
+"""A live run's record that is younger than this counts as concurrent with other changes, and costs no further read."""
+
+
+class ModelRegistrar:
+    """Registers one run's models. With ``replay``, all of them are late."""
+
+    def __init__(self, report: Callable[[str], object], *, replay: bool) -> None:
+        self._report, self._replay = report, replay
+        self._uncommitted: dict[str, str] = {}
+        self._notes: dict[str, str] = {}
+        """The last report about each alias or model; empty if there is nothing to report."""
+
+    async def write(
+        self, backend: Backend, txn: TransactionBuilder, run: int, record: LoggedFile, **fields: Any
+    ) -> None:
+        """Add a model's next version to a transaction. Call `note_committed` if that commits."""
+        name, changed, newer = record.name, [], None
+        is_late = record.time_ms and (self._replay or now_ms() - record.time_ms > LATE_MS)
+        if is_late and (item := await txn.get(backend.keys.asset_name(name))) is not None:
+            asset = int(item.value)
+            times = {each: await backend.promotion_log.last_change_ms(txn, asset, each) for each in record.aliases}
+            changed = [alias for alias, time_ms in times.items() if time_ms > record.time_ms]
+            if (latest := await backend.assets.newest(asset, {PUBLISHED}, txn.revision)) is not None:
+                external_id, logged_ms = _last_logged(backend).get(name, ("", 0))
+                if (logged_ms if external_id == latest.external_id else latest.create_time_ms) > record.time_ms:
+                    producers = await backend.db.read_ids(
+                        backend.keys.edges_of(latest.id, EdgeCode.PRODUCERS), txn.revision
+                    )
+                    newer = None if run in producers else latest.name  # a backfill keeps a run's own order
+        aliases = [alias for alias in record.aliases if alias not in changed]
+        version = (await backend.models.write_output(txn, run, name, aliases, logged_ms=record.time_ms, **fields)).name
+        self._uncommitted = dict.fromkeys(aliases, "")
+        for alias in changed:
+            self._uncommitted[alias] = (
+                f"run {run}: {version} is registered, but {alias} was changed after it was logged, and stays as it "
+                f"is. To move the alias: {shlex.join(['synod', 'md', 'alias', alias, version or ''])}"
+            )
+        if newer:
+            self._uncommitted[name] = (
+                f"run {run}: {name} and {name}@latest now name this run's model, although it was logged before "
+                f"{newer} was registered. To serve a chosen version, use its number or an alias"
+            )
+
+    def note_committed(self, backend: Backend, record: LoggedFile) -> None:
+        """Note that the last `write` has taken effect. Only a replay defers its reports to `flush`."""
+        if record.time_ms:
+            _last_logged(backend)[record.name] = record.external_id, record.time_ms
+        self._notes |= self._uncommitted
+        self._uncommitted = {}
+        if not self._replay:
+            self.flush()
+
+    def flush(self) -> None:
+        """Report what the models since the last call have left unchanged or displaced."""
+        notes, self._notes = self._notes, {}
+        for note in filter(None, notes.values()):
+            self._report(note)
+
+
+def _last_logged(backend: Backend) -> dict[str, tuple[str, int]]:
+    """Return the external id and the time of the last record of each model that this client has uploaded.
+
+    The store has only the time of a version's arrival, by which spools that are synced in order would look overtaken.
+    """
+    return backend.db.cache("last logged models", dict[str, tuple[str, int]])
