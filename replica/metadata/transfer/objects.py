@@ -257,6 +257,8 @@ class ObjectLoader:
             await self._add_tags(decision.id, dict(itertools.islice(record.tags.items(), TAGS_WITH_OBJECT, None)))
         known = {attempt.key for attempt in provenance.attempts}
         attempts = [attempt for attempt in inherited(record.attempts) if attempt.key not in known]
+        if decision.diverged_at is not None:  # its points are not those of these attempts
+            attempts = []
         if not (provenance.lacks_tags or attempts):
             return
 

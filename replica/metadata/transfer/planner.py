@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
+from itertools import filterfalse
 from typing import Final
 
 import msgspec
@@ -11,6 +12,7 @@ import msgspec
 from replica.metadata.assets.media_names import step_of
 from replica.metadata.assets.renaming import RETIRED
 from replica.metadata.batching import batched
+from replica.metadata.metrics.names import is_system_metric
 from replica.metadata.mlflow.models.mapping import is_prompt
 from replica.metadata.model import (
     DELETED_PROPERTY,
@@ -27,6 +29,7 @@ from replica.metadata.store import AsyncMetadata
 from replica.metadata.transfer.conflicts import ConflictResolver, suffix_of
 from replica.metadata.transfer.matching import STAYS_DELETED, Matcher, Types
 from replica.metadata.transfer.plan import Decision, ImportPlan, label_of
+from replica.metadata.transfer.provenance import inherited
 from replica.metadata.transfer.records import ObjectRecord
 from replica.metadata.transfer.report import ImportReport
 from replica.metadata.transfer.selection import Scope
@@ -70,7 +73,7 @@ class ImportPlanner:
         for batch in batched(self._source.read(ObjectRecord), BATCH_OBJECTS):
             matches = await matcher.match(batch)
             for record in (record for record in batch if record.id in matches):
-                self._note_match(record, *matches[record.id])
+                await self._note_match(record, *matches[record.id])
         self._leave_out_discarded_media(report)
         await self._name_assets(report)
         resolver = self._resolver()
@@ -94,7 +97,7 @@ class ImportPlanner:
         """Decide about an object that another client has got in the way of. ``final`` has its addresses here."""
         self._revisions[record.id] = await self._read_types()
         if matches := await Matcher(self._metadata, self._source, self.types).match([record]):
-            self._note_match(record, *matches[record.id])
+            await self._note_match(record, *matches[record.id])
         else:
             (self.plan.decisions[record.id],) = await self._resolver().decide([final], is_final=True)
         return self.plan.decisions[record.id]
@@ -115,9 +118,16 @@ class ImportPlanner:
                 self.types[record.kind, record.name] = merged
         return revision
 
-    def _note_match(self, record: ObjectRecord, decision: Decision, here: AnyObject) -> None:
+    async def _note_match(self, record: ObjectRecord, decision: Decision, here: AnyObject) -> None:
         self.plan.decisions[record.id] = decision
         self.plan.note_names(record, here)
+        if (step := await self._find_divergence(record, decision)) is not None:
+            decision.diverged_at = step
+            decision.conflicts.append(
+                f"{label_of(record)} was resumed at step {step} in the source; it keeps the points that it has here, "
+                "and gets no points or media from that step on. To replace it with the source's run: "
+                f"synod md delete {here.id} --keep models, and repeat this command"
+            )
         if (step := decision.resumed_at(record)) is not None:
             self._resumed_at[record.id] = step
         if record.asset and isinstance(here, Artifact):
@@ -127,6 +137,24 @@ class ImportPlanner:
                 newest[here.asset] = max(newest.get(here.asset, (number, "")), (number, here.version))
         elif record.type == REGISTERED_MODEL_TYPE and record.name and here.name:
             self._counterparts.setdefault(record.name, []).insert(0, here.name)
+
+    async def _find_divergence(self, run: ObjectRecord, decision: Decision) -> int | None:
+        """Return the least step from which the store has points that a resume in the source has discarded."""
+        if decision.action != "keep" or decision.provenance is None:
+            return None
+        known = {attempt.key for attempt in decision.provenance.attempts}
+        resumes = [
+            (each.step, each.time_ms)
+            for each in inherited(run.attempts)
+            if each.key not in known and each.step is not None
+        ]
+        names = await self._metadata.metric_names(decision.id) if resumes else []
+        for step, time_ms in sorted(resumes):
+            for name in filterfalse(is_system_metric, names):
+                async for point in self._metadata.metric(decision.id, name, first=step):
+                    if point.time_ms <= time_ms:  # a later one may have come from an export without attempts
+                        return step
+        return None
 
     def _leave_out_discarded_media(self, report: ImportReport) -> None:
         for record in self._source.read(ObjectRecord) if self._resumed_at else ():

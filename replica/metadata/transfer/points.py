@@ -14,8 +14,7 @@ from replica.metadata.metrics.names import is_system_metric
 from replica.metadata.metrics.points import validate_points
 from replica.metadata.model import Point
 from replica.metadata.store import AsyncMetadata
-from replica.metadata.transfer.plan import Decision, ImportPlan, label_of
-from replica.metadata.transfer.provenance import inherited
+from replica.metadata.transfer.plan import Decision, ImportPlan
 from replica.metadata.transfer.records import ObjectRecord, PointsRecord, unescape_floats
 from replica.metadata.transfer.report import ImportReport
 
@@ -30,7 +29,7 @@ class PointLoader:
     def __init__(self, metadata: AsyncMetadata, plan: ImportPlan, report: ImportReport) -> None:
         self._metadata, self._decisions, self._report = metadata, plan.decisions, report
         self._resumed_at: dict[str, int] = {}
-        """For a run that was resumed here without the source's knowledge, the step from which its points are final."""
+        """For a run that was resumed in only one of the two stores, the step from which its points are final."""
         self._metric = ("", "")
         self._boundary: Counter[_PointKey] = Counter()
         """The points that the metric's earlier records have at their last step."""
@@ -39,18 +38,8 @@ class PointLoader:
 
     def compare_attempts(self, record: ObjectRecord) -> None:
         """Find out where a run's history here and in the source part. Call it for each object before `load`."""
-        decision = self._decisions[record.id]
-        if decision.action != "keep" or decision.provenance is None:
-            return
-        if (step := decision.resumed_at(record)) is not None:
+        if (step := self._decisions[record.id].resumed_at(record)) is not None:
             self._resumed_at[record.id] = step
-        known = {attempt.key for attempt in decision.provenance.attempts}
-        if steps := [
-            each.step for each in inherited(record.attempts) if each.step is not None and each.key not in known
-        ]:
-            self._report.conflicts.append(
-                f"{label_of(record)} was resumed at step {min(steps)} in the source; the points that it has here stay"
-            )
 
     async def load(self, record: PointsRecord) -> None:
         """Import the points of one record."""

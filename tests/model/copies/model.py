@@ -111,6 +111,10 @@ def _check_run(token, before, given, after, untimed, *, is_complete):
 
     certain_cut = cut(old.resumes, given.resumes | given.possible_resumes)
     possible_cut = cut(old.resumes | old.possible_resumes, given.resumes)
+    # The source's later points stay out if this copy has any that a resume in the source has discarded.
+    last_step = max(old.points.values(), default=-1)
+    if (source_cut := cut(given.resumes | given.possible_resumes, old.resumes)) <= last_step:
+        possible_cut = min(possible_cut, source_cut)
     only_here = {point: step for point, step in old.points.items() if point not in given.points}
     allowed, required = {*old.points.items()}, {*old.points.items()}
     for point, step in given.points.items():
@@ -127,7 +131,7 @@ def _check_run(token, before, given, after, untimed, *, is_complete):
     most = media | {(file, step) for file, step in given.media.items() if step < certain_cut}
     least = media | {(file, step) for file, step in given.media.items() if is_complete and step < possible_cut}
     assert least <= {*after.media.items()} <= most, f"run {token} has the media {after.media}, and not {least}"
-    is_known = is_complete or before is None
+    is_known = (is_complete and source_cut > last_step) or before is None
     after.resumes = old.resumes | (given.resumes if is_known and given.name else {})
     after.possible_resumes = old.possible_resumes | given.possible_resumes | given.resumes
 

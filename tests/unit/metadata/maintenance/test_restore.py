@@ -202,14 +202,38 @@ def test_the_points_of_an_older_export_do_not_replace_those_of_a_newer_one(md, t
     assert curve(team, team.by_name("Train", "job")) == [1.0, 0.3]
 
 
-def test_a_repeated_move_adds_new_points_and_says_that_discarded_ones_stay(md, team):
+@pytest.mark.parametrize("step", [1, 3])
+def test_a_repeated_move_does_not_mix_the_points_of_two_attempts(md, team, step):
     run = train(md, "job")
     add(team, records_of(md))
-    with md.resume(run, step=2, reopen=True) as resumed:
-        resumed.log(2, {"loss": 0.1})
-    (conflict,) = add(team, records_of(md)).conflicts
-    assert "was resumed at step 2 in the source" in conflict
-    assert curve(team, team.by_name("Train", "job")) == [1.0, 0.5, 1 / 3, 0.1]
+    with md.resume(run, step=step, reopen=True) as resumed:
+        resumed.log(step, {"loss": 0.1})
+    if step == 1:
+        copy = team.by_name("Train", "job")
+        for _ in range(2):
+            (conflict,) = add(team, records_of(md)).conflicts
+            assert "was resumed at step 1 in the source" in conflict
+            assert curve(team, copy) == [1.0, 0.5, 1 / 3]
+        assert f"synod md delete {copy.id} --keep models" in conflict
+        team.delete(copy, keep="models")
+    assert not add(team, records_of(md)).conflicts
+    assert curve(team, team.by_name("Train", "job")) == curve(md, run)
+
+
+@pytest.mark.parametrize("is_moved", [False, True])
+@pytest.mark.parametrize("call_name", ["prune", "gc"])
+def test_a_checkpoint_that_a_restore_brought_back_is_pruned_again(md, team, is_moved, call_name):
+    md.define_type("Train", kind="execution")
+    with md.execution("Train", name="job") as run:
+        run.log_artifact(b"old", "last.pt", keep=1)
+        older = records_of(md)
+        run.log_artifact(b"new", "last.pt", keep=1)
+    store = team if is_moved else md
+    add(store, records_of(md))
+    add(store, older)
+    assert len(store.find("synod.file")) == 2
+    store.prune(store.by_name("Train", "job")) if call_name == "prune" else store.gc(keep_checkpoints=1)
+    assert [content_of(file) for file in store.find("synod.file")] == [b"new"]
 
 
 def test_a_restore_brings_back_a_deleted_run_and_undoes_nothing_else(md, tmp_path):
