@@ -163,7 +163,9 @@ async def test_columns_that_arrow_cannot_read_as_a_dictionary_are_shown(console,
     pq.write_table(pa.table({"t": pa.array(["cell"], pa.string_view())}), tmp_path / "view.parquet")
     delta = {"use_dictionary": False, "column_encoding": "DELTA_BYTE_ARRAY"}
     pq.write_table(pa.table({"t": ["cell"]}), tmp_path / "delta.parquet", **delta)
-    for name in ("view.parquet", "delta.parquet"):
+    views = pa.array([[("k", "v")]], pa.map_(pa.string_view(), pa.string_view()))
+    pq.write_table(pa.table({"t": ["cell"], "m": views}), tmp_path / "map.parquet")
+    for name in ("view.parquet", "delta.parquet", "map.parquet"):
         assert "<td>cell</td>" in await page(console, await publish(console, data=tmp_path / name, copy=True))
 
 

@@ -29,6 +29,8 @@ def without_views(field: Any) -> Any:
         kind = pa.dictionary(kind.index_type, without_views(field.with_type(kind.value_type)).type, kind.ordered)
     elif pa.types.is_struct(kind):
         kind = pa.struct(map(without_views, kind))
+    elif pa.types.is_map(kind):
+        kind = pa.map_(without_views(kind.key_field), without_views(kind.item_field), kind.keys_sorted)
     elif pa.types.is_large_list(kind):
         kind = pa.large_list(without_views(kind.value_field))
     elif pa.types.is_list(kind) or pa.types.is_fixed_size_list(kind):
