@@ -42,8 +42,8 @@ def _parse_duration(_context: click.Context, _parameter: click.Parameter, text: 
     return float(match[1]) * _UNITS_S[match[2]] if match[1] else 0.0
 
 
-def _lookup_target(metadata: Metadata, ref: str, *, confirm: bool) -> AnyObject:
-    """Return the object to delete from. If it shares its name, warn, and on a terminal ask for confirmation."""
+def _lookup_target(metadata: Metadata, ref: str) -> AnyObject:
+    """Return the object to delete from. Warn if it shares its name."""
     revision = metadata.revision()
     target = metadata.lookup(ref, at=revision)
     if target.name is not None and ref == f"{target.type}:{target.name}":
@@ -51,8 +51,6 @@ def _lookup_target(metadata: Metadata, ref: str, *, confirm: bool) -> AnyObject:
         if len(metadata.find(target.type, f"name = '{name}'", kind=target.kind, limit=2, at=revision)) > 1:
             warning = f"several objects are called {ref}. This is the newest, {target.id}; for another, give its id"
             click.echo(printable(f"warning: {warning}"), err=True)
-            if confirm and sys.stdin.isatty():
-                click.confirm("Continue?", abort=True)
     return target
 
 
@@ -80,7 +78,7 @@ def _print_report(report: Deletion, *, as_json: bool) -> None:
 )  # fmt: skip
 @keep_files_option
 @dry_run_option
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@click.option("--yes", is_flag=True, help="With --filter: do not ask for confirmation.")
 @store_options
 def delete(
     *,
@@ -108,7 +106,7 @@ def delete(
     }
     with open_metadata(as_json=as_json, strict=True, **options) as metadata:
         if source is None:
-            target = _lookup_target(metadata, ref or "", confirm=not (yes or dry_run or as_json))
+            target = _lookup_target(metadata, ref or "")
             report = metadata.delete(target, dry_run=dry_run, **scope)
             if as_json:
                 click.echo(json_text({"deleted": None if dry_run else target.id, "report": to_builtins(report)}))
@@ -153,8 +151,7 @@ def purge(*, ref: str, keep_files: bool, as_json: bool, **connection: Any) -> No
 def prune(*, run: str, keep: int, pattern: str | None, dry_run: bool, as_json: bool, **connection: Any) -> None:
     """Delete all but the last N checkpoints of a run: of each file name, or of those that match --pattern."""
     with open_metadata(as_json=as_json, strict=True, **connection) as metadata:
-        target = _lookup_target(metadata, run, confirm=not (dry_run or as_json))
-        report = metadata.prune(target, keep, pattern=pattern, dry_run=dry_run)
+        report = metadata.prune(_lookup_target(metadata, run), keep, pattern=pattern, dry_run=dry_run)
     _print_report(report, as_json=as_json)
 
 
