@@ -9,6 +9,7 @@ An attempt that reaches the store after its successor is recorded as superseded,
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import logging
 import math
@@ -23,8 +24,8 @@ from msgspec.structs import replace
 from replica.metadata.backend import Backend
 from replica.metadata.errors import AlreadyExists, NotFound, RunLost, StaleRevision
 from replica.metadata.lifecycle.creation import create_run, find_parent, record_spool
-from replica.metadata.lifecycle.experiments import read_named_experiment
-from replica.metadata.lifecycle.records import Attempt, Begin, Header, Launch
+from replica.metadata.lifecycle.experiments import read_former_names, read_named_experiment
+from replica.metadata.lifecycle.records import Begin, Header, Launch
 from replica.metadata.lifecycle.resume import NO_FENCE, next_step, resume_run
 from replica.metadata.lifecycle.states import require_fence
 from replica.metadata.model import DELETED_PROPERTY, PURGED, AnyObject, Artifact, Execution, late_attempt, now_ms
@@ -43,7 +44,7 @@ PROMPT_MS: Final = 5000
 """An attempt that reaches the store within this time is the newest one, whatever the clocks of other hosts say."""
 
 FAMILY_DIGITS: Final = 16
-"""The external ids of the children that different parents have under one key begin with this many equal digits."""
+"""The external ids of runs with one key and one name of an experiment begin with this many equal digits."""
 
 _logger: Final = logging.getLogger("synod.tracking")
 
@@ -116,96 +117,148 @@ async def find_target(backend: Backend, header: Header, *, joining: bool = False
     (own,), revision = await backend.db.snapshot([backend.keys.spool(header.key)])
     if own is not None and (run := (await backend.reader.objects_at([int(own.value)], revision))[0]):
         return Target(run, revision)
-    return await _KeyLookup(backend, header.begin, header.attempt, revision, joining=joining).find()
+    return await _KeyLookup(backend, header, revision, joining=joining).find()
 
 
 class _KeyLookup:
-    """Finds the run with a caller's key, which belongs to an experiment under any of its names, and to a parent."""
+    """Finds the run with a caller's key, which belongs to an experiment under any of its names, and to a parent.
 
-    def __init__(self, backend: Backend, begin: Begin, attempt: Attempt, revision: int, *, joining: bool) -> None:
-        self._backend, self._begin, self._attempt = backend, begin, attempt
-        self._revision, self._joining = revision, joining
-        self._external_id, self._key = str(attempt.run), begin.tags.get(KEY_TAG)
+    A run that is now in another experiment, or is under another parent, may be the job's own or another job's. It is
+    resumed with a warning, but never from step 0.
+    """
+
+    def __init__(self, backend: Backend, header: Header, revision: int, *, joining: bool) -> None:
+        assert header.begin is not None
+        assert header.attempt is not None
+        self._backend, self._begin, self._attempt = backend, header.begin, header.attempt
+        self._spool, self._revision, self._joining = header.key, revision, joining
+        self._external_id, self._key = str(header.attempt.run), header.begin.tags.get(KEY_TAG)
 
     async def find(self) -> Target:
+        backend, revision, key = self._backend, self._revision, self._key
         name = next(iter(self._begin.contexts), None)
-        if self._key is None or not isinstance(name, str):
-            return Target(next(iter(await self._read_runs(self._external_id)), None), self._revision)
-        experiment, former = await read_named_experiment(self._backend, name, self._revision)
-        runs = await self._read_runs(self._external_id)
-        renamed = [run for each in former for run in await self._read_runs(external_id_for(each, self._key))]
-        contexts = await self._read_neighbours([run.id for run in runs + renamed], EdgeCode.CONTEXTS)
-        members = [run for run in runs + renamed if experiment in contexts[run.id]]
-        found = await self._choose(members + [run for run in runs if run not in members])
-        if found.run is None or found.run in members:
-            return found
-        return found._replace(
-            warning=f"the key {self._key!r} resumes {found.run.label}, which is no longer in the experiment {name!r}. "
-            "If this is another job, give it another key"
+        if key is None or not isinstance(name, str):
+            return Target(*await find_run(backend, self._external_id))
+        (experiment, former), family = await asyncio.gather(
+            read_named_experiment(backend, name, revision), self._read_family(self._external_id)
         )
-
-    async def _read_runs(self, external_id: str) -> list[AnyObject]:
-        """Return the run with an external id. Where a parent may matter, return its whole family, newest first."""
-        backend, revision = self._backend, self._revision
-        if self._begin.parent is not None or self._joining:
-            items = await backend.db.read_prefix(backend.keys.external(external_id[:FAMILY_DIGITS]), revision)
-            ids = {int(item.value) for item in items}
+        runs = family + [run for each in former for run in await self._read_family(external_id_for(each, key))]
+        if not runs:
+            return Target(None, revision)
+        contexts, parents, parent = await asyncio.gather(
+            self._read_neighbours([run.id for run in runs], EdgeCode.CONTEXTS),
+            self._read_neighbours([run.id for run in runs], EdgeCode.PARENT_RUN),
+            find_parent(backend, self._begin, partial(backend.db.get_key, revision=revision)),
+        )
+        members = [run for run in runs if experiment in contexts[run.id]]
+        departed = [run for run in family if experiment not in contexts[run.id]]
+        spared = [run for run in departed if await self._spares(run, name, experiment, contexts[run.id])]
+        runs = members + [run for run in departed if run not in spared]
+        if self._begin.parent is not None:
+            own = next((run for run in runs if parent in parents[run.id]), None)
+        elif self._joining and len(runs) > 1:  # only rank 0 may have named a parent
+            own = None
         else:
-            ids = await backend.reader.ids_at([backend.keys.external(external_id)], revision)
-        return sorted(filter(None, await backend.reader.objects_at(ids, revision)), key=lambda run: -run.created)
+            own = next((run for run in runs if not parents[run.id]), None)
+        run = own or await self._choose_other(parent or 0, [run for run in runs if run.id != parent], parents)
+        if run is None:
+            external_id = await self._choose_external_id(family, parent)
+            return Target(None, revision, external_id, self._explain_new(name, spared, runs))
+        warning = ""
+        if run not in members:
+            warning = (
+                f"the key {key!r} resumes {run.label}, which is no longer in the experiment {name!r}. "
+                "If this is another job, give it another key"
+            )
+        elif own is None:
+            warning = (
+                f"the key {key!r} resumes {run.label}, which was not started under this parent. "
+                "Give the parent a key too, so that its children are told from those of other parents"
+            )
+        return Target(run, revision, warning=warning)
+
+    async def _read_family(self, external_id: str) -> list[AnyObject]:
+        """Return the runs that were created with one key and one name of an experiment, newest first."""
+        backend, revision = self._backend, self._revision
+        items = await backend.db.read_prefix(backend.keys.external(external_id[:FAMILY_DIGITS]), revision)
+        runs = await backend.reader.objects_at({int(item.value) for item in items}, revision)
+        return sorted(filter(None, runs), key=lambda run: -run.created)
 
     async def _read_neighbours(self, ids: Sequence[int], code: bytes) -> dict[int, list[int]]:
         keys = self._backend.keys
         edges = await self._backend.db.fetch_prefixes([keys.edges_of(each, code) for each in ids], self._revision)
         return {each: [trailing_id(item.key) for item in items] for each, items in zip(ids, edges, strict=True)}
 
-    async def _choose(self, runs: list[AnyObject]) -> Target:
-        backend, revision = self._backend, self._revision
-        if not runs or (self._begin.parent is None and (len(runs) == 1 or not self._joining)):
-            return Target(next(iter(runs), None), revision)
-        parent = await find_parent(backend, self._begin, partial(backend.db.get_key, revision=revision)) or 0
-        parents = await self._read_neighbours([run.id for run in runs], EdgeCode.PARENT_RUN)
-        if own := next((run for run in runs if parent in parents[run.id]), None):
-            return Target(own, revision)
-        if other := await self._choose_other(parent, [run for run in runs if run.id != parent], parents):
-            warning = (
-                f"the key {self._key!r} resumes {other.label}, which was not started under this parent. "
-                "Give the parent a key too, so that its children are told from those of other parents"
-            )
-            return Target(other, revision, warning=warning)
-        if all(run.external_id != self._external_id for run in runs):
-            return Target(None, revision)
-        scope = external_id_for(self._external_id, self._begin.parent_external_id or str(parent))
-        return Target(None, revision, self._external_id[:FAMILY_DIGITS] + scope[FAMILY_DIGITS:])
+    async def _has_attempt(self, run: AnyObject) -> bool:
+        """Return True if a run has this very attempt, or for a rank, one of its launch."""
+        launch = self._attempt.launch
+        for stored in await read_attempts(self._backend, run.id, self._revision):
+            same_restarts = launch.restarts and launch.restarts == stored.launch.restarts
+            same_launch = launch.name == stored.launch.name or (same_restarts and not launch.unique)
+            if stored.key == self._spool or (self._joining and same_launch):
+                return True
+        return False
+
+    async def _spares(self, run: AnyObject, name: str, experiment: int, contexts: list[int]) -> bool:
+        """Return True if a run that has left the experiment must not be truncated, as it may be another job's."""
+        step = self._attempt.step
+        if step is None or await self._has_attempt(run):
+            return False
+        if step == 0 or not experiment:
+            return step == 0
+        # The run was moved, or else its experiment was renamed and another one has the name now.
+        return any([name in await read_former_names(self._backend, each, self._revision) for each in contexts])
 
     async def _choose_other(
         self, parent: int, runs: list[AnyObject], parents: dict[int, list[int]]
     ) -> AnyObject | None:
         """Return a run of another parent, or of none. A parent without a key is new in every attempt and rank."""
-        backend, revision, attempt = self._backend, self._revision, self._attempt
-        if not self._joining and (not parent or attempt.step == 0):
+        backend, revision, step = self._backend, self._revision, self._attempt.step
+        has_parent = self._begin.parent is not None
+        if not runs or (not self._joining and (step == 0 or (has_parent and not parent))):
             return None
         ids = sorted({parent}.union(*parents.values()) - {0})
-        keys = await backend.db.fetch_all([backend.keys.tag(each, KEY_TAG) for each in ids], revision)
-        keyed = {each for each, item in zip(ids, keys, strict=True) if item is not None}
-        runs = [
-            run
-            for run in runs
-            if not parents[run.id] or self._begin.parent is None or keyed.isdisjoint([parent, *parents[run.id]])
-        ]
+        if has_parent:
+            keys = await backend.db.fetch_all([backend.keys.tag(each, KEY_TAG) for each in ids], revision)
+            keyed = {each for each, item in zip(ids, keys, strict=True) if item is not None}
+            runs = [run for run in runs if not parents[run.id] or keyed.isdisjoint([parent, *parents[run.id]])]
         for run in runs if self._joining else ():
-            for stored in await read_attempts(backend, run.id, revision):
-                same_restarts = attempt.launch.restarts and attempt.launch.restarts == stored.launch.restarts
-                if attempt.launch.name == stored.launch.name or (same_restarts and not attempt.launch.unique):
-                    return run
-        if attempt.step is not None or not parent:
-            return None if attempt.step == 0 else next(iter(runs), None)
-        # Nothing says that the job has a checkpoint, so the parents must look alike.
+            if await self._has_attempt(run):
+                return run
+        if step == 0 or not runs:
+            return None
+        if not parent:
+            return runs[0]
         contexts = await self._read_neighbours(ids, EdgeCode.CONTEXTS)
         looks = {
             each.id: (each.name, contexts[each.id]) for each in await backend.reader.read_stored(ids, revision) if each
         }
-        return next((run for run in runs if all(looks[each] == looks.get(parent) for each in parents[run.id])), None)
+        alike = (run for run in runs if all(looks[each] == looks.get(parent) for each in parents[run.id]))
+        # Without a step, nothing says that the job has a checkpoint, so the parents must look alike.
+        return next(alike, None if step is None else runs[0])
+
+    async def _choose_external_id(self, family: list[AnyObject], parent: int | None) -> str:
+        """Return an unused external id. Processes of one job choose the same one, so only one creates the run."""
+        (stored,) = await self._backend.reader.read_stored([parent], self._revision) if parent else [None]
+        scope = "" if stored is None else f"{stored.id} {stored.create_time_ms}"  # a restored store reuses ids
+        external_id, taken = self._external_id, {run.external_id for run in family}
+        while external_id in taken:
+            external_id = external_id[:FAMILY_DIGITS] + external_id_for(external_id, scope)[FAMILY_DIGITS:]
+        return external_id
+
+    def _explain_new(self, name: str, spared: list[AnyObject], others: list[AnyObject]) -> str:
+        """Return the warning for a new run, if the job may have expected another one."""
+        if spared:
+            reason = f"is no longer in the experiment {name!r}"
+        elif others and self._attempt.step:
+            reason = "has another parent"
+        else:
+            return ""
+        run = (spared or others)[0]
+        return (
+            f"the key {self._key!r} starts a new run, because {run.label} {reason}. "
+            f"To continue that run instead, pass resume={run.id}"
+        )
 
 
 def describe_run(run: AnyObject, contexts: Sequence[int] = ()) -> Begin:
@@ -307,14 +360,17 @@ class AttemptStarter:
             self._progress()
             if run is None:
                 try:
-                    return await self._create(external_id)
+                    header = await self._create(external_id)
                 except AlreadyExists:
                     continue  # names of runs may repeat, so another process has created it
+                break
             with suppress(RunLost, NotFound):  # another attempt, or a deletion, came in between
                 stored = await self._continue(run.id, await read_attempts(self._backend, run.id, revision))
-                if warning:
-                    _logger.warning(warning)
-                return bind_header(self._backend, self._header, run, stored)
+                header = bind_header(self._backend, self._header, run, stored)
+                break
+        if warning:
+            _logger.warning(warning)
+        return header
 
     async def _create(self, external_id: str) -> Header:
         assert self._header.begin is not None

@@ -33,10 +33,17 @@ async def read_named_experiment(backend: Backend, name: str, revision: int) -> t
     """Return the id of the experiment with a name, or 0, and its former names, newest first."""
     typedef = await backend.types.find_type("context", EXPERIMENT, revision)
     entry = None if typedef is None else await backend.db.get_key(backend.keys.name(typedef.number, name), revision)
-    if entry is None or (item := await backend.db.get_key(backend.keys.object(int(entry.value)), revision)) is None:
-        return 0, []
+    return (
+        (0, []) if entry is None else (int(entry.value), await read_former_names(backend, int(entry.value), revision))
+    )
+
+
+async def read_former_names(backend: Backend, identity: int, revision: int) -> list[str]:
+    """Return the other names that an object has had, newest first."""
+    if (item := await backend.db.get_key(backend.keys.object(identity), revision)) is None:
+        return []
     names = [decode_object(state).name async for state in earlier_states(backend.db, item, revision)]
-    return int(entry.value), [each for each in dict.fromkeys(names) if each and each != name]
+    return [each for each in dict.fromkeys(names) if each and each != decode_object(item).name]
 
 
 async def read_contexts(backend: Backend, txn: TransactionBuilder, identity: int) -> list[int]:

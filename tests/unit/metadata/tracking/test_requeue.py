@@ -193,6 +193,89 @@ def test_a_key_survives_the_renaming_of_its_experiment(job, caplog, offline):
     assert "no longer in the experiment 'first'" in caplog.text
 
 
+@pytest.mark.parametrize("offline", [False, True])
+@pytest.mark.parametrize("step", [0, 1])
+def test_a_new_experiment_with_an_old_name_truncates_no_run_of_the_renamed_one(job, caplog, step, offline):
+    old = log(job.start(experiment="first"), [1, 1])
+    old.finish()
+    job.md.update(job.md.contexts_of(old.id)[0], name="second")
+    if step:
+        job.start(experiment="first", key=None).finish()
+    for launch, values in enumerate([[2, 2], [3]]):
+        options = {"experiment": "first", "step": step + launch, "attempt": str(launch), "offline": offline}
+        run = log(job.start(name="new", rank=0, **options), values)
+        log(job.start(rank=1, **options), [5], "rank").finish()
+        run.finish(PREEMPTED)
+    assert job.sync() == []
+    assert (losses(job, old.id), losses(job, "synod.run:new")) == ([1, 1], [2, 3])
+    assert caplog.text.count("starts a new run") == 1
+    assert job.start(experiment="second", reopen=True).id == old.id
+
+
+def test_a_job_with_a_checkpoint_follows_its_run_out_of_the_experiment(job):
+    log(job.start(experiment="first"), [1, 1]).finish(PREEMPTED)
+    job.md.update(job.md.contexts_of(job.run)[0], name="second")
+    log(job.start(experiment="first", step=1), [2]).finish()
+    assert job.values() == [1, 2]
+
+
+def test_grandchildren_from_spools_get_runs_of_their_own(job, monkeypatch):
+    create, tries = attempts.create_run, count()
+    monkeypatch.setattr(attempts, "create_run", lambda *each: create(*each) if next(tries) < 30 else 1 / 0)
+    for name in "abc":
+        with job.start(key=name, offline=True) as parent, job.start(parent=parent, offline=True) as child:
+            job.start(key="inner", parent=child, offline=True).finish()
+    assert job.sync() == []
+    assert len(job.md.find("synod.run")) == 9
+
+
+def test_a_child_prefers_the_parent_that_looks_like_its_own(job):
+    children = []
+    for name, step, value in [("a", 0, 1), ("b", 0, 2), ("a", 1, 3)]:
+        with job.start(name=name, key=None) as parent:
+            children.append(log(job.start(parent=parent, step=step), [value] * 2))
+            children[-1].finish(PREEMPTED)
+    assert [losses(job, child.id) for child in children[:2]] == [[1, 3, 3], [2, 2]]
+
+
+def test_a_run_without_a_parent_empties_no_child(job):
+    with job.start(key="sweep") as parent:
+        child = log(job.start(parent=parent), [1, 1])
+        child.finish(PREEMPTED)
+    for step in (0, 1):
+        run = log(job.start(step=step), [2])
+        run.finish(PREEMPTED)
+    assert (losses(job, child.id), losses(job, run.id)) == ([1, 1], [2, 2])
+    with job.start(parent=parent.id, rank=0, attempt="a"), job.start(rank=1, attempt="a") as rank:
+        assert rank.id == child.id
+
+
+def test_a_child_with_a_checkpoint_warns_if_it_cannot_continue_under_a_new_parent(job, caplog):
+    for key, step in [(None, 0), ("sweep", 1)]:
+        with job.start(key=key) as parent:
+            log(job.start(parent=parent, step=step), [1]).finish(PREEMPTED)
+    assert caplog.text.count("starts a new run") == 1
+
+
+def test_children_that_start_at_once_share_a_run_however_they_name_their_parent(job, monkeypatch):
+    job.start(parent=job.start(key="a")).finish()
+    parent, create, arrived = job.start(key="b"), attempts.create_run, []
+
+    async def create_together(backend, begin, *others):
+        arrived.append(begin)
+        while len(arrived) < 2:  # noqa: ASYNC110 - the callers have different event loops
+            await asyncio.sleep(0.01)
+        return await create(backend, begin, *others)
+
+    monkeypatch.setattr(attempts, "create_run", create_together)
+    with ThreadPoolExecutor() as pool:
+        children = list(pool.map(lambda each: job.start(parent=each), [parent, parent.id]))
+    for child in children:
+        with suppress(RunLost):
+            child.finish(PREEMPTED)
+    assert len(job.md.child_runs(parent.id)) == 1
+
+
 @pytest.mark.parametrize("key", [None, 17])
 def test_a_copy_of_a_spool_does_not_bring_a_deleted_run_back(job, home, tmp_path, key):
     for rank in (0, 1) if key else (0,):
@@ -253,10 +336,11 @@ def test_a_child_shares_the_file_store_of_its_parent(job, tmp_path):
 
 
 @pytest.mark.parametrize(("command", "options"), [(space.delete, []), (space.prune, ["--keep", "1"])])
-def test_a_deletion_by_name_says_that_other_runs_have_that_name(job, command, options):
-    for name in ("it's", "it's", "alone"):
+def test_a_deletion_by_name_says_that_other_runs_have_that_name(job, monkeypatch, command, options):
+    monkeypatch.setattr("click.testing._NamedTextIOWrapper.isatty", lambda _: True)
+    for name in ("it's", "it's", 'alone \\ "%'):
         job.start(name=name, key=None).finish()
-    for name, warns in (("it's", True), ("alone", False)):
+    for name, warns in (("it's", True), ('alone \\ "%', False)):
         where = ["--endpoints", job.store.url, "--prefix", job.prefix]
         result = CliRunner().invoke(command, [f"synod.run:{name}", *options, *where])
         assert (result.exit_code, "several objects" in result.output) == (0, warns)
