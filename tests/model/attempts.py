@@ -14,10 +14,15 @@ from tests.model.records import COMPLETE, FAILED, PURGED, RUNNING, File, History
 def find_keyed_run(model, attempt):
     """Prefer a member of the experiment, which may have had another name, to a run that has left it."""
     experiment = model.find_experiment(attempt.experiment)
-    runs = {run.key[0]: run for run in model.runs if run.key and run.key[1] == attempt.key}
+    runs = [run for run in reversed(model.runs) if run.key and run.key[1] == attempt.key]
     names = [attempt.experiment, *(experiment.former_names if experiment else ())]
-    members = (runs[name] for name in names if name in runs and runs[name].experiment is experiment)
-    return next(members, runs.get(attempt.experiment))
+    members = [run for name in names for run in runs if run.key[0] == name and run.experiment is experiment]
+
+    def is_spared(run):
+        is_name_taken = experiment is not None and attempt.experiment in run.experiment.former_names
+        return attempt.step == 0 or (attempt.step is not None and is_name_taken)
+
+    return next(iter(members or [run for run in runs if run.key[0] == attempt.experiment and not is_spared(run)]), None)
 
 
 def start(model, attempt, run=None, *, leased):
