@@ -71,9 +71,9 @@ class Downloader:
                 output.write(content)
             self._meter.add(len(content))
 
-        largest = max((block.size for block in fetcher.blocks), default=0)
+        held = 3 * max((block.size for block in fetcher.blocks), default=0)  # an HTTP client copies as it reads
         with path.open("wb") as output:
-            for_each(copy_block, range(len(fetcher.blocks)), remote=file.size > SMALL_FILE_BYTES, item_bytes=largest)
+            for_each(copy_block, range(len(fetcher.blocks)), remote=file.size > SMALL_FILE_BYTES, item_bytes=held)
 
     def _install(self, file: File, staged: Path) -> None:
         path = self._target.root / file.name
