@@ -28,7 +28,16 @@ from replica.metadata.lifecycle.experiments import read_former_names, read_named
 from replica.metadata.lifecycle.records import Begin, Header, Launch
 from replica.metadata.lifecycle.resume import NO_FENCE, next_step, resume_run
 from replica.metadata.lifecycle.states import require_fence
-from replica.metadata.model import DELETED_PROPERTY, PURGED, AnyObject, Artifact, Execution, late_attempt, now_ms
+from replica.metadata.model import (
+    COMPLETE,
+    DELETED_PROPERTY,
+    PURGED,
+    AnyObject,
+    Artifact,
+    Execution,
+    late_attempt,
+    now_ms,
+)
 from replica.metadata.objects import staging
 from replica.metadata.objects.past_reader import state_at
 from replica.metadata.storage.codec import decode_object, encode
@@ -250,7 +259,7 @@ class _KeyLookup:
         """Return the warning for a new run, if the job may have expected another one."""
         if spared:
             reason = f"is no longer in the experiment {name!r}"
-        elif others and self._attempt.step:
+        elif others and (self._attempt.step or (self._attempt.step is None and others[0].state != COMPLETE)):
             reason = "has another parent"
         else:
             return ""

@@ -250,8 +250,9 @@ def test_a_run_without_a_parent_empties_no_child(job):
         assert rank.id == child.id
 
 
-def test_a_child_with_a_checkpoint_warns_if_it_cannot_continue_under_a_new_parent(job, caplog):
-    for key, step in [(None, 0), ("sweep", 1)]:
+@pytest.mark.parametrize("second_step", [1, None])
+def test_a_child_warns_if_it_cannot_continue_under_a_new_parent(job, caplog, second_step):
+    for key, step in [(None, 0), ("sweep", second_step)]:
         with job.start(key=key) as parent:
             log(job.start(parent=parent, step=step), [1]).finish(PREEMPTED)
     assert caplog.text.count("starts a new run") == 1
