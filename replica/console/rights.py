@@ -2,7 +2,7 @@
 
 The replicas authorize what the console reads from them, but neither its caches nor the artifact root. So a response
 leaves only after a linearizable read has shown that its caller may read the whole metadata store. That read runs
-beside the request's own, and adds no consensus round.
+beside the request's own, and adds a consensus round only if the request needs the rights to use the artifact root.
 """
 
 from __future__ import annotations

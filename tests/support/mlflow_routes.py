@@ -241,6 +241,12 @@ async def api_client(root, connect, endpoints="memory:"):
         yield client
 
 
+CONFIRMED_FIRST = {"POST model-versions/create", "POST /v1/traces", f"PUT {FILE}", "POST /graphql"}
+"""Routes on which the confirmation of a token may be a round of its own. Three need its rights before they use files.
+GraphQL overlaps it with a thread, for which the meter does not wait.
+"""
+
+
 async def assert_budgets(client, meter, extra_requests=0):
     """Call every route on a warm console, and assert what its whole HTTP request costs."""
     scenario = await Scenario("warm").create(client)
@@ -256,6 +262,7 @@ async def assert_budgets(client, meter, extra_requests=0):
         with meter.measure() as cost:
             response = await scenario.send(client, route)
         assert response.is_success, (route, response.text)
-        assert cost.rounds <= sample.rounds, (route, cost)
+        confirmation = route in CONFIRMED_FIRST and "round of 1: WhoAmI()" in cost.log
+        assert cost.rounds <= sample.rounds + confirmation, (route, cost)
         # Any write may request the next block of serial numbers, without waiting for it.
         assert cost.requests <= sample.requests + (route in WRITES) + extra_requests, (route, cost)

@@ -40,7 +40,7 @@ async def test_each_call_needs_a_token_of_its_role(secured, tmp_path):
 
 
 @pytest.mark.slow
-async def test_a_token_adds_one_request_and_no_round_to_any_route(secured, tmp_path, monkeypatch):
+async def test_a_token_adds_one_request_and_a_round_only_before_files_are_used(secured, tmp_path, monkeypatch):
     monkeypatch.setattr("replica.metadata.index.engine.UPKEEP_INTERVAL_S", 3600)  # the meter would count it
     monkeypatch.setattr("replica.metadata.metrics.sweeper.CHECK_EVERY_S", 3600)
     meter = Meter()
