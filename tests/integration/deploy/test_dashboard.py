@@ -93,9 +93,10 @@ def ask(address: str, query: str) -> list[float]:
         with urllib.request.urlopen(url, timeout=10) as answer:
             result = json.loads(answer.read())["data"]
     except urllib.error.HTTPError as error:
-        if error.code == 503:
-            return []
-        pytest.fail(f"{query}: {error.read().decode()}")
+        with error:
+            if error.code == 503:
+                return []
+            pytest.fail(f"{query}: {error.read().decode()}")
     except urllib.error.URLError:
         return []
     rows = [result["result"]] if result["resultType"] == "scalar" else [row["value"] for row in result["result"]]
