@@ -97,7 +97,8 @@ class BackgroundScans:
 
 async def _wait(task: Cancellable, future: asyncio.Future[T]) -> T:
     try:
-        return await asyncio.shield(future)
+        await asyncio.wait([future])  # from Python 3.14 on, `shield` would log the cancelled scan's exception
+        return future.result()
     except asyncio.CancelledError:
         task.cancel()
         await asyncio.wait([future])

@@ -94,14 +94,13 @@ def test_under_nohup_a_benchmark_goes_on(tmp_path, driver):
     assert read_results(tmp_path).complete
 
 
+@pytest.mark.replica_failure("No such file or directory")  # the test deletes the directory of running replicas
 def test_the_next_benchmark_removes_what_a_killed_one_left(tmp_path, driver):
     first = tmp_path / "first"
     with started(bench(first, driver, "600"), first, 3) as (process, layout):
         kept = Cluster.create(tmp_path / "kept", replicas=1, base_port=0, driver=layout.driver, image=layout.image)
         kept.up(wait=False)
         try:
-            (running,) = first.glob(".data-*/*/cluster")
-            Cluster.open(running).wait_ready(timeout_s=TIMEOUT_S)  # a replica that is starting needs its directory
             assert list(remove_leftovers()) == [], "a live run is no leftover"
             os.killpg(process.pid, signal.SIGKILL)
             process.wait()
