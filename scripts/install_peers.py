@@ -210,7 +210,7 @@ PEERS = {
     # Not pinned: a distribution withdraws each build of its browser with the next security update.
     "browser": Peer(install_browser, ("chromium", "chromium-driver"), ("chromium", "chromedriver")),
     # Only slow tests use the following.
-    "mlflow2": Peer(install_from_pypi, ("mlflow~=2.22.5",), default=False),
+    "mlflow2": Peer(install_from_pypi, ("mlflow~=2.22.5", "sqlalchemy<2.1"), default=False),  # 2.1 breaks its server
     "mlflow-torch": Peer(
         install_from_pypi, ("mlflow==3.19.0", "torch", "transformers", "accelerate", "lightning"), default=False
     ),
