@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from replica.client.ranges import FEW_KEYS
 from replica.metadata.mlflow.entities import Metric, Pair
 from replica.metadata.mlflow.models.entities import DatasetFilter, ModelOrder
 from replica.metadata.model import MODEL_STAGE_TAG
@@ -135,4 +136,6 @@ async def test_ten_times_the_models_and_versions_cost_a_search_no_more(site, mon
                 (await site.near.request(method, path, **options)).raise_for_status()
             assert cost.rounds == 1, (path, cost.log)
             costs[-1] += [cost.records, cost.requests]
-    assert all(large <= 2 * small for small, large in zip(*costs, strict=True)), costs
+    # Tail counters are read as one range, of at most FEW_KEYS, which many models can fill.
+    filled = FEW_KEYS if 10 * few > 2 * FEW_KEYS else 0
+    assert all(large <= 2 * small + filled for small, large in zip(*costs, strict=True)), costs
