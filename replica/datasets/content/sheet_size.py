@@ -21,7 +21,9 @@ CELL_BYTES: Final = 8
 
 def measure_sheet(content: bytes, name: str | None) -> int:
     """Return the decoded size of a sheet, or of all sheets; ``sys.maxsize`` if the child's limits do not suffice."""
-    command = [sys.executable, "-P", __file__, json.dumps(name)]
+    from replica.children import python_command  # here, because the child may not find this package
+
+    command = python_command("-P", __file__, json.dumps(name))
     try:
         return int(subprocess.run(command, input=content, capture_output=True, timeout=SECONDS_MAX, check=True).stdout)
     except subprocess.SubprocessError:
