@@ -257,9 +257,10 @@ class _KeyLookup:
 
     def _explain_new(self, name: str, spared: list[AnyObject], others: list[AnyObject]) -> str:
         """Return the warning for a new run, if the job may have expected another one."""
+        step = self._attempt.step
         if spared:
             reason = f"is no longer in the experiment {name!r}"
-        elif others and (self._attempt.step or (self._attempt.step is None and others[0].state != COMPLETE)):
+        elif others and (step or (step is None and isinstance(others[0], Execution) and others[0].state != COMPLETE)):
             reason = "has another parent"
         else:
             return ""
