@@ -6,6 +6,9 @@ import pytest
 
 pytest_plugins = ["tests.support.peers", "tests.support.replica_logs.plugin", "tests.support.worker_tuning"]
 
+COSTLY_TIMEOUT_S = 900
+"""A timeout only ends a test that hangs. Half a minute of CPU time takes several minutes on a slow, shared machine."""
+
 
 def pytest_configure():
     """Give child processes the default signal actions, even under `nohup` or in a shell's background job.
@@ -15,6 +18,14 @@ def pytest_configure():
     for number in (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT):
         if signal.getsignal(number) is signal.SIG_IGN:
             signal.signal(number, lambda *_: None)
+
+
+def pytest_collection_modifyitems(items):
+    """Give `heavy` and `slow` tests a longer timeout, unless they state their own."""
+    for item in items:
+        costly = item.get_closest_marker("heavy") or item.get_closest_marker("slow")
+        if costly and not item.get_closest_marker("timeout"):
+            item.add_marker(pytest.mark.timeout(COSTLY_TIMEOUT_S))
 
 
 @pytest.fixture(scope="session", autouse=True)

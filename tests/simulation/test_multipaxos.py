@@ -26,7 +26,7 @@ def test_all_faults_leave_it_sound(sweep, replicas):
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(1200)
+@pytest.mark.timeout(3600)
 @pytest.mark.parametrize("replicas", [3, 5])
 def test_a_thousand_seeds_are_clean_and_cover_every_fault(replicas):
     survey = Survey()

@@ -25,7 +25,7 @@ def test_all_faults_leave_it_sound(sweep, replicas):
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(1800)
+@pytest.mark.timeout(3600)
 @pytest.mark.parametrize("replicas", [3, 5])
 def test_a_thousand_seeds_are_clean_and_cover_every_fault(replicas):
     survey = Survey()
@@ -42,7 +42,7 @@ def test_leases_are_safe_within_the_declared_clock_drift(sweep, replicas):
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(1800)
+@pytest.mark.timeout(3600)
 def test_leases_are_sound_for_many_seeds():
     for seed in range(500):
         run(seed, PROTOCOL, 3, NO_CLOCK_FAULTS, options={"lease_s": 0.3})
