@@ -6,7 +6,7 @@ from tests.model import clusters
 from tests.model.machine import Search
 from tests.model.planted import PLANTED
 
-SEED = 1
+SEED = 2
 STEPS_MAX = 6000
 """Far more than the seed needs: another release of Hypothesis draws other steps from it."""
 
