@@ -138,7 +138,8 @@ def unpack_debs(directory: Path, source: str, packages: Sequence[str]) -> None:
         apt += [f"-oDir::Cache={state}", f"-c{state}/apt.conf"]
         run(*apt, "update", "--error-on=any")
         # Any revision of the pinned release: an archive drops a package when it is rebuilt.
-        run(*apt, "download", *(re.sub(r"==(.+)", r"=\1-*", package) for package in packages), cwd=state)
+        patterns = [re.sub(r"==(.+)", r"=\1-*", package.partition(">=")[0]) for package in packages]
+        run(*apt, "download", *patterns, cwd=state)
         for package in state.glob("*.deb"):
             run("dpkg-deb", "--extract", package, directory)
 
@@ -223,7 +224,8 @@ PEERS = {
 
 def install(name: str, peer: Peer, root: Path, *, latest: bool = False) -> None:
     """Install a peer under ``root``, unless its pinned packages are there. Raises `InstallError`."""
-    packages = [package.partition("==")[0] if latest else package for package in peer.packages]
+    # Without the lower bound, conda's solver may choose a release before the pinned one.
+    packages = [package.replace("==", ">=") if latest else package for package in peer.packages]
     directory = root / name
     stamp, description = directory / ".installed", " ".join(packages)
     intact = all((root / "bin" / program).exists() for program in peer.programs)

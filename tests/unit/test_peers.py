@@ -77,7 +77,7 @@ def test_a_peer_is_installed_again_only_for_another_version(tmp_path):
 
     for package, latest in [("a==1", False), ("a==1", False), ("a==2", False), ("a==2", True), ("a==2", False)]:
         install_peers.install("a", install_peers.Peer(installer, (package,), ("program",)), tmp_path, latest=latest)
-    assert installed == ["a==1", "a==2", "a", "a==2"]
+    assert installed == ["a==1", "a==2", "a>=2", "a==2"]
     assert (tmp_path / "bin/program").samefile(sys.executable)
 
 
