@@ -71,18 +71,8 @@ def install_from_conda_forge(directory: Path, packages: Sequence[str]) -> None:
     conda = next(filter(None, map(shutil.which, ("micromamba", "mamba", "conda"))), None)
     if conda is None:
         raise InstallError("it comes from conda-forge: put micromamba, mamba or conda on the PATH")
-    run(
-        conda,
-        "create",
-        "--yes",
-        "--quiet",
-        "--prefix",
-        directory,
-        "--override-channels",
-        "-c",
-        "conda-forge",
-        *packages,
-    )
+    # Not --quiet, under which micromamba does not say why it fails.
+    run(conda, "create", "--yes", "--prefix", directory, "--override-channels", "-c", "conda-forge", *packages)
 
 
 def install_from_pypi(directory: Path, packages: Sequence[str]) -> None:
