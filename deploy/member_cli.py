@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import sys
 import time
+from collections.abc import Sequence
 from typing import Any, Final
 
 import click
 
 from deploy import admin
 from deploy.cli_options import ClusterTarget, cli_errors, json_option, parse_option, resolve_replica, target_options
-from deploy.cluster import READY_TIMEOUT_S, Cluster
+from deploy.cluster import READY_TIMEOUT_S
 from deploy.join_command import describe_join
 from deploy.members import LEADER_TIMEOUT_S, ChangeInDoubt, ChangeRejected, Members
 from deploy.reconfiguration import SWITCH_IN_DOUBT
@@ -101,14 +102,14 @@ def replace(
         request = _request(target, client, peer, new, chosen)
         request.force = force
         request.remove = old
-        _change(target, request, timeout_s)
+        endpoints = _change(target.members(), request, timeout_s)
         click.echo(f"replica {request.add} has replaced replica {old}, which stops by itself")
-        _print_endpoints(target)
+        _print_endpoints(endpoints)
         return
     cluster = target.cluster()
     added = cluster.replace(old, new, options=chosen, force=force, timeout_s=timeout_s)
     click.echo(f"replica {added} has replaced replica {old}")
-    _print_endpoints(target, cluster)
+    _print_endpoints(cluster.endpoints, cluster.notes)
 
 
 @member.command()
@@ -136,14 +137,14 @@ def add(
         request = _request(target, client, peer, new, chosen)
         request.force = force
         request.region, request.zone = region, zone
-        _change(target, request, timeout_s)
-        click.echo(f"replica {request.add} is a member; there are {len(target.members().current().members)}")
-        _print_endpoints(target)
+        endpoints = _change(target.members(), request, timeout_s)
+        click.echo(f"replica {request.add} is a member; there are {len(endpoints)}")
+        _print_endpoints(endpoints)
         return
     cluster = target.cluster()
     added = cluster.add(new, region=region, options=chosen, force=force, timeout_s=timeout_s)
     click.echo(f"replica {added} is a member; there are {len(cluster.layout.replicas)}")
-    _print_endpoints(target, cluster)
+    _print_endpoints(cluster.endpoints, cluster.notes)
 
 
 @member.command()
@@ -157,19 +158,19 @@ def remove(target: ClusterTarget, *, replica: str, timeout_s: float) -> None:
     Fails without a change for the last member, or if the remaining live replicas would not form a quorum.
     """
     which = resolve_replica(replica, lambda: target.members().leader()[0])
-    cluster = None
     if target.endpoints:
-        members = [each.replica for each in target.members().current().members]
-        if which not in members:
-            raise click.ClickException(f"replica {which} is not a member (members: {', '.join(map(str, members))})")
-        _change(target, admin_pb2.ReplaceMemberRequest(remove=which), timeout_s)
-        left = len(target.members().current().members)
-    else:
-        cluster = target.cluster()
-        cluster.remove_member(which, timeout_s=timeout_s)
-        left = len(cluster.layout.replicas)
-    click.echo(f"replica {which} is no longer a member; there are {left}")
-    _print_endpoints(target, cluster)
+        members = target.members()
+        ids = [each.replica for each in members.current().members]
+        if which not in ids:
+            raise click.ClickException(f"replica {which} is not a member (members: {', '.join(map(str, ids))})")
+        endpoints = _change(members, admin_pb2.ReplaceMemberRequest(remove=which), timeout_s)
+        click.echo(f"replica {which} is no longer a member; there are {len(endpoints)}")
+        _print_endpoints(endpoints)
+        return
+    cluster = target.cluster()
+    cluster.remove_member(which, timeout_s=timeout_s)
+    click.echo(f"replica {which} is no longer a member; there are {len(cluster.layout.replicas)}")
+    _print_endpoints(cluster.endpoints, cluster.notes)
 
 
 @click.group(cls=SummaryGroup)
@@ -335,12 +336,13 @@ def _request(
     )
 
 
-def _change(target: ClusterTarget, request: admin_pb2.ReplaceMemberRequest, timeout_s: float) -> None:
-    members = target.members()
+def _change(members: Members, request: admin_pb2.ReplaceMemberRequest, timeout_s: float) -> list[str]:
+    """Change the members, and return their client addresses."""
     try:
         members.change(request, timeout_s)
         if request.add:
             members.wait_ready(members.address_of(request.add, request.client_address), timeout_s)
+        return [each.client_address for each in members.current().members]
     except ChangeRejected as rejection:
         raise click.ClickException(str(rejection)) from None
     except ChangeInDoubt as error:
@@ -351,9 +353,8 @@ def _change(target: ClusterTarget, request: admin_pb2.ReplaceMemberRequest, time
         raise click.ClickException(f"the members were changed, but {error}") from None
 
 
-def _print_endpoints(target: ClusterTarget, cluster: Cluster | None = None) -> None:
+def _print_endpoints(endpoints: Sequence[str], notes: Sequence[str] = ()) -> None:
     """Print the endpoints and any warnings after a membership change."""
-    endpoints = cluster.endpoints if cluster else [each.client_address for each in target.members().current().members]
     click.echo(f"endpoints: {','.join(endpoints)}")
-    for note in cluster.notes if cluster else []:
+    for note in notes:
         click.echo(printable(note), err=True)

@@ -79,11 +79,21 @@ class Members:
     def __init__(self, endpoints: Sequence[str], access: admin.Access = admin.OPEN) -> None:
         self._endpoints = list(dict.fromkeys(endpoints))
         self._access = access
+        self._last_seen: dict[str, str] = {}
+        """The cluster's name at each address where a member last answered."""
 
     def statuses(self) -> dict[str, admin_pb2.StatusReply]:
-        """Return the status of each responding replica by address, following the member lists they report."""
-        found = crawl(self._endpoints, self._status)
-        return {endpoint: reply for endpoint, reply in found.items() if reply is not None}
+        """Return the status of each responding replica by address, following the member lists they report.
+
+        The endpoints may lead only to a replica that has just been removed. Then the members seen before are asked.
+        """
+        found = {at: reply for at, reply in crawl(self._endpoints, self._status).items() if reply is not None}
+        if not any(reply.members for reply in found.values()):
+            clusters, others = {*self._last_seen.values()}, [at for at in self._last_seen if at not in self._endpoints]
+            replies = crawl(others, self._status).items()
+            found |= {at: reply for at, reply in replies if reply is not None and reply.cluster in clusters}
+        self._last_seen = {at: reply.cluster for at, reply in found.items() if reply.members} or self._last_seen
+        return found
 
     def _status(self, endpoint: str) -> admin_pb2.StatusReply | None:
         try:

@@ -125,6 +125,23 @@ def test_a_member_is_removed_with_another_down_and_the_exit_status_says_so(clust
 
 
 @pytest.mark.timeout(240)
+def test_a_member_is_removed_through_its_own_address(clusters: Clusters, monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = clusters.up()
+    *remaining, leaving = cluster.endpoints
+    replace_member = admin.replace_member
+
+    def remove_and_stop(address, request, **options):  # the replica stops by itself, but a moment later
+        reply = replace_member(address, request, **options)
+        cluster.stop(3)
+        return reply
+
+    monkeypatch.setattr(admin, "replace_member", remove_and_stop)
+    done = synod("member", "remove", "3", "--endpoints", leaving)
+    assert done.exit_code == 0, done.output
+    assert done.output == f"replica 3 is no longer a member; there are 2\nendpoints: {','.join(remaining)}\n"
+
+
+@pytest.mark.timeout(240)
 def test_a_replica_that_starts_while_the_partition_ends_is_healed_with_the_others(clusters: Clusters) -> None:
     cluster = clusters.up(node={"enable_fault_injection": True})
     cluster.partition([[1], [2, 3]])
