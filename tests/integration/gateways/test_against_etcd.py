@@ -11,7 +11,7 @@ from itertools import cycle, islice
 import httpx
 import pytest
 
-from replica.rpc import Channel
+from replica.rpc import Channel, Status
 from replica.wire.etcd import rpc_pb2 as pb
 from tests.support.etcd import (
     LAST,
@@ -33,8 +33,15 @@ def etcd_version():
     return tuple(int(part) for part in words[2].split("-")[0].split("."))
 
 
+REPORTED_VERSION = (3, 5, 16)
+"""The release that Synod follows. The reference lists what later ones do differently."""
+
+LATER_ETCD = etcd_version() > REPORTED_VERSION
+
 needs_etcd = pytest.mark.skipif(shutil.which("etcd") is None, reason="needs etcd: run `make peers`")
-needs_reference = pytest.mark.skipif(etcd_version() < (3, 5, 16), reason="needs etcd 3.5.16 or later: run `make peers`")
+needs_reference = pytest.mark.skipif(
+    etcd_version() < REPORTED_VERSION, reason="needs etcd 3.5.16 or later: run `make peers`"
+)
 
 
 @pytest.mark.peers
@@ -115,7 +122,10 @@ async def test_users_are_allowed_and_denied_as_by_etcd(tmp_path, monkeypatch, pr
             if isinstance(request, pb.WatchRequest) or "serializable" in str(request):
                 await ours("", "MemberList", linearizable=True)  # catch up: these are served by the local state
             expected = await theirs.outcome(user, request)
-            assert await ours.outcome(user, request) == expected, (number, user, type(request), request)
+            outcome = await ours.outcome(user, request)
+            if LATER_ETCD and isinstance(outcome, pb.LeaseKeepAliveResponse) and expected == Status.PERMISSION_DENIED:
+                continue
+            assert outcome == expected, (number, user, type(request), request)
             if user != "root":
                 (denied if "permission denied" in str(expected) else allowed)[type(request)] += 1
         kinds = {pb.RangeRequest, pb.PutRequest, pb.DeleteRangeRequest, pb.TxnRequest, pb.WatchRequest}
@@ -221,7 +231,8 @@ async def test_http_routes_and_probes_answer_with_etcds_statuses_and_fields(tmp_
                 "/readyz/linearizable_read?verbose",
             ):
                 response = await client.get(path)
-                found.append((path, response.status_code, sorted(response.text.splitlines())))
+                lines = [line for line in response.text.splitlines() if line != "[+]non_learner ok"]  # a later check
+                found.append((path, response.status_code, sorted(lines)))
         return found
 
     async with running_etcd(tmp_path) as etcd, nodes(tmp_path, 1, etcd__enabled=True) as cluster:
