@@ -6,6 +6,7 @@ from operator import itemgetter
 from typing import Final
 
 from bench.figures.saved import Saved
+from bench.report.axes import use_log_ticks, use_plain_ticks
 from bench.report.style import figure, render, thousands
 
 BLUE: Final = "#0072b2"
@@ -30,8 +31,8 @@ def headline(saved: Saved) -> bytes:
         axes.axhline(1000, color=GREY, linestyle="--")
         axes.set(yscale="log", xlim=(0, None), ylabel="search, p99 ms")
         axes.set_xlabel(f"live trainings, each uploading 30 metrics every {output['interval_s']:g} s")
-        for axis in (axes.xaxis, axes.yaxis):
-            axis.set_major_formatter(thousands)
+        use_plain_ticks(axes.xaxis)
+        use_log_ticks(axes.yaxis)
         fig.suptitle(f"Searching {output['runs']:,} runs of 200 parameters while trainings write", fontweight="bold")
         fig.legend(loc="outside lower center", ncols=3)
     return render(fig, "png")
