@@ -40,7 +40,7 @@ COSTS: Final[Mapping[str, CallCost]] = {
     **dict.fromkeys(WRITING - {"update"}, CallCost(writes=1)),
     **dict.fromkeys(("read", "scan", "list-runs"), CallCost(reads=1)),
     "update": CallCost(writes=1, reads=1),
-    "start_run": CallCost(3, 0, 6, 32.9),
+    "start_run": CallCost(3, 0, 7, 32.9),
     "end_run": CallCost(2, 0, 5, 16.4),
     "log_metrics": CallCost(1, 0, 1, 4.3),
     "log_model": CallCost(1, 0, 6, 16.9),
@@ -55,13 +55,13 @@ COSTS: Final[Mapping[str, CallCost]] = {
     "mlflow_log_metrics": CallCost(1, 0, 2, 5.7),
     "mlflow_set_alias": CallCost(1, 0, 7, 8.2),
     "mlflow_resolve_alias": CallCost(0, 1, 6, 6.4),
-    "mlflow_search_runs": CallCost(0, 1, 12, 13.9),
+    "mlflow_search_runs": CallCost(0, 1, 14, 13.9),
     "mlflow_get_run": CallCost(0, 1, 2, 5.3),
     "mlflow_read_metric": CallCost(0, 1, 2, 5.6),
     "console_runs": CallCost(0, 1, 18, 30.3),
     "console_run": CallCost(0, 1, 5, 8.9),
     "console_curves": CallCost(0, 1, 3, 6.9),
-    "console_models": CallCost(0, 1, 14, 10.2),
+    "console_models": CallCost(0, 1, 12, 10.2),
 }
 
 

@@ -8,7 +8,7 @@
 
 Requests run in lockstep, so the counts do not depend on time. They are held until the callers can do nothing more, and
 then sent and answered together. Those that need no quorum go first, as if a round took infinitely longer. The opening
-and closing of the client's session are not counted.
+and closing of the client's session are not counted. Work that runs on a timer is, so call `stop_timers` first.
 """
 
 import asyncio
@@ -22,11 +22,20 @@ import msgspec
 
 from replica.client import Store
 from replica.kv.operations import Got, Ranged
+from replica.metadata.index import engine
+from replica.metadata.metrics import sweeper
+from replica.metadata.tracking import owner
 
 IDLE_ITERATIONS = 24
 """Event loop iterations without a new request, after which every caller is taken to be waiting."""
 
 _sending = ContextVar("sending", default=False)
+
+
+def stop_timers(monkeypatch):
+    """Stop periodic uploads, sweeps and index updates. A meter would charge them to whichever call is running."""
+    for module, interval in ((owner, "UPLOAD_EVERY_S"), (sweeper, "CHECK_EVERY_S"), (engine, "UPKEEP_INTERVAL_S")):
+        monkeypatch.setattr(module, interval, 3600)
 
 
 @dataclass

@@ -6,7 +6,7 @@ import pytest
 from replica.client import connect_async
 from replica.console import Settings, create_app
 from tests.support.mlflow_routes import api_client, assert_budgets
-from tests.support.rounds import Meter
+from tests.support.rounds import Meter, stop_timers
 
 CREATE = "/api/2.0/mlflow/experiments/create"
 SEARCH = "/api/2.0/mlflow/experiments/search"
@@ -41,8 +41,7 @@ async def test_each_call_needs_a_token_of_its_role(secured, tmp_path):
 
 @pytest.mark.slow
 async def test_a_token_adds_one_request_and_a_round_only_before_files_are_used(secured, tmp_path, monkeypatch):
-    monkeypatch.setattr("replica.metadata.index.engine.UPKEEP_INTERVAL_S", 3600)  # the meter would count it
-    monkeypatch.setattr("replica.metadata.metrics.sweeper.CHECK_EVERY_S", 3600)
+    stop_timers(monkeypatch)
     meter = Meter()
 
     def connect(*arguments, **options):

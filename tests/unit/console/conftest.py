@@ -8,13 +8,12 @@ import pytest
 from replica.client import connect_async
 from replica.console import Settings, create_app
 from replica.metadata import AsyncMetadata
+from tests.support.rounds import stop_timers
 
 
 @pytest.fixture(autouse=True)
 def no_upkeep(monkeypatch):
-    """The index and the sweeper read on timers, and a meter would count that for the request of the moment."""
-    monkeypatch.setattr("replica.metadata.metrics.sweeper.CHECK_EVERY_S", 3600)
-    monkeypatch.setattr("replica.metadata.index.engine.UPKEEP_INTERVAL_S", 3600)
+    stop_timers(monkeypatch)
 
 
 @pytest.fixture

@@ -5,6 +5,7 @@ import sys
 import tempfile
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from statistics import median, median_low
@@ -21,8 +22,7 @@ from deploy import Cluster
 from replica.client import AsyncStore
 from replica.console import Settings
 from replica.console.app import create_app
-from replica.metadata.tracking import owner
-from tests.support.rounds import Meter
+from tests.support.rounds import Meter, stop_timers
 
 ORDER = sorted(CALLS, key=lambda call: call.endswith("end_run"))
 
@@ -42,6 +42,16 @@ def _console(url, directory):
             thread.join()
 
 
+_submit = ThreadPoolExecutor.submit
+
+
+def _submit_and_wait(executor, *arguments, **options):
+    """The meter takes a caller that waits for a thread to be idle, so the thread's speed would change the counts."""
+    future = _submit(executor, *arguments, **options)
+    wait([future])
+    return future
+
+
 @contextmanager
 def _user(directory, meter=None):
     """Yield a user of a single replica. All stores in this process, including the console's, go through ``meter``."""
@@ -56,9 +66,10 @@ def _user(directory, meter=None):
     )
     with pytest.MonkeyPatch.context() as patch, ExitStack() as stack:
         patch.setenv("SYNOD_HOME", str(directory))
-        patch.setattr(owner, "UPLOAD_EVERY_S", 3600)
+        stop_timers(patch)
         if meter:
             patch.setattr(AsyncStore, "__init__", metered)
+            patch.setattr(ThreadPoolExecutor, "submit", _submit_and_wait)
         stack.callback(cluster.down)
         cluster.up()
         (url,) = cluster.endpoints
@@ -69,8 +80,8 @@ def _user(directory, meter=None):
         yield driver.users[0]
 
 
-def count_requests(directory, passes=7):
-    """Return each call's median requests. The median hides cold caches and background requests."""
+def count_requests(directory, passes=5):
+    """Return each call's median requests. The median hides cold caches."""
     meter, samples = Meter(), {call: [] for call in CALLS}
     with _user(directory, meter) as user:
         for call in ORDER * passes:

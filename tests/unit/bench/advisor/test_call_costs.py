@@ -18,7 +18,4 @@ def test_every_call_and_operation_has_a_cost():
 @pytest.mark.heavy
 def test_the_table_has_the_counted_requests(tmp_path):
     counted = count_requests(tmp_path)
-    assert {call: cost[:2] for call, cost in counted.items()} == {call: COSTS[call][:2] for call in CALLS}
-    # Local reads vary with caches and with the size of the store.
-    local_reads = {call: cost.local_reads for call, cost in counted.items()}
-    assert local_reads == pytest.approx({call: COSTS[call].local_reads for call in CALLS}, abs=2, rel=0.34)
+    assert {call: cost[:3] for call, cost in counted.items()} == {call: COSTS[call][:3] for call in CALLS}

@@ -7,16 +7,16 @@ import pytest
 
 from replica.client import connect_async
 from replica.metadata import AsyncMetadata
-from replica.metadata.index import engine
 from replica.metadata.index.engine import DerivedIndex
 from replica.metadata.mlflow import MlflowStore
 from replica.metadata.mlflow.entities import Metric, Pair
+from tests.support.rounds import stop_timers
 
 
 @pytest.fixture
 async def site(tmp_path, monkeypatch):
     """``writer`` has no index. ``console()`` returns an `MlflowStore` with a new one, in ``directory``."""
-    monkeypatch.setattr(engine, "UPKEEP_INTERVAL_S", 3600)
+    stop_timers(monkeypatch)
     async with connect_async("memory:") as store, AsyncExitStack() as stack:
         writer = MlflowStore(AsyncMetadata(store), "")
 

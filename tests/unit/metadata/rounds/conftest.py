@@ -4,8 +4,7 @@ import pytest
 
 from replica.client import connect
 from replica.metadata import Metadata
-from replica.metadata.tracking import owner
-from tests.support.rounds import Meter
+from tests.support.rounds import Meter, stop_timers
 
 from .calls import Scene
 
@@ -38,7 +37,7 @@ def s(new_scene, meter):
 def new_scene(lab, meter, tmp_path, monkeypatch):
     """Makes scenes that share one client under test, and one other client."""
     monkeypatch.setenv("SYNOD_HOME", str(tmp_path))
-    monkeypatch.setattr(owner, "UPLOAD_EVERY_S", 3600)
+    stop_timers(monkeypatch)
     path = tmp_path / "weights.bin"
     path.write_bytes(b"weights")
     other, scenes = Metadata(lab.store, prefix=lab._prefix), []
