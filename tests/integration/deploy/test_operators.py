@@ -85,6 +85,27 @@ def manual(tmp_path: Path) -> Iterator[ManualCluster]:
             process.wait()
 
 
+@pytest.mark.slow
+def test_a_member_is_replaced_through_its_own_address(manual: ManualCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    leaving, replace_member = manual.at[3][1], admin.replace_member
+    peer, client = manual.at[4] = tuple(free_addresses(2))
+    manual.start(4, "--join")
+
+    def replace_and_wait(address, request, **options):  # the replica stops by itself, but a moment later
+        reply = replace_member(address, request, **options)
+        manual.processes[3].wait(TIMEOUT_S)
+        return reply
+
+    monkeypatch.setattr(admin, "replace_member", replace_and_wait)
+    arguments = ("member", "replace", "3", "--endpoints", leaving, "--client", client, "--peer", peer)
+    deadline = time.monotonic() + TIMEOUT_S
+    while "start it first" in (replaced := synod(*arguments)).output:
+        assert time.monotonic() < deadline
+    assert replaced.exit_code == 0, replaced.output
+    del manual.at[3]
+    assert replaced.output.splitlines()[-1] == f"endpoints: {manual.endpoints}"
+
+
 @pytest.mark.timeout(300)
 def test_members_are_changed_by_the_addresses_of_the_replicas(manual: ManualCluster) -> None:
     with connect(manual.endpoints, timeout_s=TIMEOUT_S) as store:
