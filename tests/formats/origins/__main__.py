@@ -1,0 +1,62 @@
+"""``python -m tests.formats.origins``: archive a store that remembers where and when its objects were logged.
+
+The archive has the store, an export that it has imported, and one directory of spools for each of `JOBS`.
+"""
+
+import contextlib
+import os
+import shutil
+import sys
+import tarfile
+import tempfile
+import time
+from pathlib import Path
+from unittest.mock import patch
+
+import synod
+from tests.formats.releases.__main__ import run_command
+
+ARCHIVE = Path(__file__).with_name("3.tar.xz")
+ARTIFACTS = "memory://synod-origins"
+
+JOBS = ("deleted", "earlier", "synced", "later")
+"""Offline runs in the order of logging. Each logs a model with the alias ``net@prod``.
+
+After the last one ended, copies of ``deleted`` and ``synced`` were uploaded, and the former run was deleted.
+"""
+
+
+def write():
+    Path("weights.bin").write_bytes(b"weights")
+    for job in JOBS:
+        with patch.dict(os.environ, SYNOD_SPOOL=f"sample/{job}"), synod.start_run(job, offline=True) as run:
+            run.log_model("weights.bin", "net", aliases="prod", properties={"job": job})
+        time.sleep(0.01)  # the times are stored in milliseconds
+    with synod.start_run("imported", endpoints="file:other") as run:
+        run.log_metrics({"loss": 1.0})
+    run_command("md", "export", "sample/export.jsonl", "--endpoints", "file:other")
+    run_command("md", "import", "sample/export.jsonl")
+    for job in ("deleted", "synced"):
+        run_command("md", "sync", shutil.copytree(f"sample/{job}", job))
+    with synod.connect(os.environ["SYNOD_ENDPOINTS"]) as store:
+        md = synod.Metadata(store)
+        md.delete(*md.find("synod.run", "name = 'deleted'"))
+
+
+def main():
+    if ARCHIVE.exists():
+        sys.exit(f"{ARCHIVE} is there already")
+    os.environ.update(SYNOD_HOME="home", SYNOD_ARTIFACTS=ARTIFACTS, SYNOD_ENDPOINTS="file:sample/store", LOGNAME="user")
+    with (
+        tempfile.TemporaryDirectory() as scratch,
+        contextlib.chdir(scratch),
+        patch("socket.gethostname", lambda: "host"),
+        patch("replica.metadata.fluent.provenance", dict),
+    ):
+        write()
+        with tarfile.open(ARCHIVE, "w:xz") as archive:
+            archive.add("sample")
+
+
+if __name__ == "__main__":
+    main()

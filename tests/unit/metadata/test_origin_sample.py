@@ -1,0 +1,43 @@
+"""The origins of objects and the logging times of models keep their effect, as layout 3 first stored them."""
+
+import contextlib
+import tarfile
+
+import fsspec
+import pytest
+
+import synod
+from tests.formats.origins.__main__ import ARCHIVE, ARTIFACTS
+from tests.formats.releases.__main__ import run_command
+
+STORE = "file:sample/store"
+
+
+@pytest.fixture
+def sample(tmp_path, monkeypatch):
+    with tarfile.open(ARCHIVE) as archive:
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)
+        archive.extractall(tmp_path)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("SYNOD_ENDPOINTS", STORE)
+    monkeypatch.setenv("SYNOD_ARTIFACTS", ARTIFACTS)
+    yield
+    with contextlib.suppress(FileNotFoundError):
+        fsspec.filesystem("memory").rm(ARTIFACTS, recursive=True)
+
+
+def runs_and_served_job():
+    with synod.connect(STORE) as store:
+        md = synod.Metadata(store)
+        return sorted(run.name for run in md.find("synod.run")), md.resolve("net@prod").custom["job"]
+
+
+@pytest.mark.usefixtures("sample")
+def test_the_sample_recognises_what_it_has_received_and_orders_late_models():
+    run_command("md", "import", "sample/export.jsonl")
+    run_command("md", "sync", "sample/deleted", "sample/synced")
+    assert runs_and_served_job() == (["imported", "synced"], "synced")
+    run_command("md", "sync", "sample/earlier")
+    assert runs_and_served_job() == (["earlier", "imported", "synced"], "synced")
+    run_command("md", "sync", "sample/later")  # logged after `synced`, but before that was uploaded
+    assert runs_and_served_job() == (["earlier", "imported", "later", "synced"], "later")
