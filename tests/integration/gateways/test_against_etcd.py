@@ -37,6 +37,7 @@ REPORTED_VERSION = (3, 5, 16)
 """The release that Synod follows. The reference lists what later ones do differently."""
 
 LATER_ETCD = etcd_version() > REPORTED_VERSION
+LATER_CHECKS = ["[+]non_learner ok"] if LATER_ETCD else []
 
 needs_etcd = pytest.mark.skipif(shutil.which("etcd") is None, reason="needs etcd: run `make peers`")
 needs_reference = pytest.mark.skipif(
@@ -231,7 +232,7 @@ async def test_http_routes_and_probes_answer_with_etcds_statuses_and_fields(tmp_
                 "/readyz/linearizable_read?verbose",
             ):
                 response = await client.get(path)
-                lines = [line for line in response.text.splitlines() if line != "[+]non_learner ok"]  # a later check
+                lines = [line for line in response.text.splitlines() if line not in LATER_CHECKS]
                 found.append((path, response.status_code, sorted(lines)))
         return found
 
