@@ -83,12 +83,14 @@ def upload_spool(model, attempt):
 
 def flush(model, attempt):
     """Apply the unsent records of a run's owner."""
+    withheld = {}
     while attempt.unsent:
-        _apply(model, attempt, attempt.unsent.pop(0))
+        _apply(model, attempt, attempt.unsent.pop(0), withheld)
 
 
-def _apply(model, attempt, record):
-    run = attempt.run
+def _apply(model, attempt, record, withheld=None):
+    """``withheld`` has the versions of this upload whose aliases were not moved, which ``keep=`` spares."""
+    run, withheld = attempt.run, {} if withheld is None else withheld
     match record:
         case ("point", name, step, value):
             run.points.append((name, step, value))
@@ -108,8 +110,11 @@ def _apply(model, attempt, record):
                 version.model.aliases[alias] = version
                 record_moves(model)
                 version.model.histories[alias].changed = time
+                withheld.pop((name, alias), None)
+            elif alias:
+                withheld[name, alias] = version
             if keep:
-                model.prune_versions(run, keep, name)
+                model.prune_versions(run, keep, name, withheld.values())
         case ("traceback",):
             run.has_traceback = True
         case ("end", state) if run.unfinished:

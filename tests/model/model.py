@@ -130,10 +130,10 @@ class Model:
         superseded = [file for files in series.values() for file in files[:-keep]]
         run.files = [file for file in run.files if file not in superseded]
 
-    def prune_versions(self, run, keep, name):
+    def prune_versions(self, run, keep, name, spared=()):
         series = [each for each in run.versions if each.model is self.models.get(name) and each.state != PURGED]
         for version in sorted(series, key=lambda version: version.order)[:-keep]:
-            if not self.is_used(version):
+            if not self.is_used(version) and version not in spared:
                 version.state = PURGED
 
     def prune(self, run, keep, pattern):

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from replica.metadata.backend import Backend
-from replica.metadata.model import PUBLISHED, now_ms
+from replica.metadata.model import PUBLISHED, Artifact, now_ms
 from replica.metadata.storage.keys import EdgeCode
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.tracking.records import LoggedFile
@@ -28,6 +28,8 @@ class ModelRegistrar:
         self._uncommitted: dict[str, str] = {}
         self._notes: dict[str, str] = {}
         """The last report about each alias or model; empty if there is nothing to report."""
+        self._withheld: dict[str, str] = {}
+        """For each alias that was not moved, the external id of the last model that was logged with it."""
 
     async def write(
         self, backend: Backend, txn: TransactionBuilder, run: int, record: LoggedFile, **fields: Any
@@ -64,10 +66,19 @@ class ModelRegistrar:
         """Note that the last `write` has taken effect. Only a replay defers its reports to `flush`."""
         if record.time_ms:
             _last_logged(backend)[record.name] = record.external_id, record.time_ms
+        for alias in record.aliases:
+            if self._uncommitted.get(alias):
+                self._withheld[alias] = record.external_id
+            else:
+                self._withheld.pop(alias, None)
         self._notes |= self._uncommitted
         self._uncommitted = {}
         if not self._replay:
             self.flush()
+
+    def is_protected(self, output: Artifact) -> bool:
+        """Return True if ``keep=`` must spare a version, because the user may still move an alias to it."""
+        return output.external_id in self._withheld.values()
 
     def flush(self) -> None:
         """Report what the models since the last call have left unchanged or displaced."""

@@ -369,7 +369,9 @@ class Uploader:
             self._answered_at = now()
             outputs = await backend.reader.neighbours(run, EdgeCode.OUTPUTS, revision, Artifact)
             own = [output for output in outputs if bool(output.asset) == record.model]
-            return await read_superseded(backend.db, own, record.keep, record.pattern, revision)
+            ids = await read_superseded(backend.db, own, record.keep, record.pattern, revision)
+            protected = {output.id for output in own if self._models.is_protected(output)}
+            return [identity for identity in ids if identity not in protected]
 
         try:
             policy = await default_policy(backend.db, self._storage_options, record.location)

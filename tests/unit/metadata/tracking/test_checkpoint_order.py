@@ -199,3 +199,14 @@ def test_a_live_run_does_not_undo_a_change_during_its_outage(job, tmp_path, monk
     log_model(job.start(key=None), tmp_path, "old")
     assert job.md.resolve("net@prod").custom["label"] == "new"
     assert "synod md alias net@prod net@2" in caplog.text
+
+
+def test_keep_spares_the_late_model_that_an_alias_would_have_protected(job, start, tmp_path):  # noqa: F811
+    (weights := tmp_path / "weights").write_bytes(b"weights")
+    with start(0, key=None) as run:
+        for aliases in ("prod", "prod", (), ()):
+            run.log_model(weights, "net", aliases=aliases, keep=1)
+    next_millisecond()
+    log_model(job.start(key=None), tmp_path, "new")
+    kept = job.sync(tmp_path / "node-0")[0].rpartition("synod md alias net@prod ")[2]
+    assert [each.name for each in job.md.versions("net") if each.state == "PUBLISHED"][1:-1] == [kept]
