@@ -75,6 +75,8 @@ class Model:
         return version
 
     def rename_model(self, registered, name):
+        for alias in registered.aliases if name != registered.name else ():
+            registered.histories[alias].changed = self.tick()
         self.models[name] = self.models.pop(registered.name)
         registered.name = name
 

@@ -89,17 +89,18 @@ class PromotionLog:
         self._append(txn, asset, record)
 
     async def last_change_ms(self, txn: TransactionBuilder, asset: int, alias: str) -> int:
-        """Return when the last change of an asset's alias was requested, or 0 if it has had none."""
+        """Return when the last change of an alias was requested, or 0 if it has had none.
+
+        The rename of its asset is a change, as it gives the new name a target. ``asset`` is 0 if there is none.
+        """
         item = await txn.get(self._keys.alias(alias))
-        history = self._keys.promotion_history(asset, alias.rpartition("@")[2], is_stage=False)
+        history = self._keys.promotion_history(asset, alias.rpartition("@")[2] if asset else alias, is_stage=False)
         time_ms, target = 0, None if item is None else int(item.value)
-        async for page in self._db.scan(history, prefix_end(history), txn.revision, reverse=True, page=2):
-            records = (decode_promotion(each.value) for each in page)
-            if move := next((each for each in records if each.before != each.after), None):  # not a rename
-                time_ms = move.logged_ms or move.time_ms
-                if move.after == target:
-                    return time_ms
-                break
+        if page := await anext(self._db.scan(history, prefix_end(history), txn.revision, reverse=True, page=1), None):
+            move = decode_promotion(page[0].value)
+            time_ms = move.logged_ms or move.time_ms
+            if move.after == target:
+                return time_ms
         # An earlier release records no move, but cannot have made one before its target existed.
         found = await self._reader.read_stored([target], txn.revision) if target else []
         return max([time_ms, *(each.create_time_ms for each in found if each is not None)])

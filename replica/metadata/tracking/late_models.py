@@ -36,12 +36,11 @@ class ModelRegistrar:
     ) -> None:
         """Add a model's next version to a transaction. Call `note_committed` if that commits."""
         name, changed, newer = record.name, [], None
-        is_late = record.time_ms and (self._replay or now_ms() - record.time_ms > LATE_MS)
-        if is_late and (item := await txn.get(backend.keys.asset_name(name))) is not None:
-            asset = int(item.value)
+        if record.time_ms and (self._replay or now_ms() - record.time_ms > LATE_MS):
+            asset = 0 if (item := await txn.get(backend.keys.asset_name(name))) is None else int(item.value)
             times = {each: await backend.promotion_log.last_change_ms(txn, asset, each) for each in record.aliases}
             changed = [alias for alias, time_ms in times.items() if time_ms > record.time_ms]
-            if (latest := await backend.assets.newest(asset, {PUBLISHED}, txn.revision)) is not None:
+            if asset and (latest := await backend.assets.newest(asset, {PUBLISHED}, txn.revision)) is not None:
                 external_id, logged_ms = _last_logged(backend).get(name, ("", 0))
                 if (logged_ms if external_id == latest.external_id else latest.create_time_ms) > record.time_ms:
                     producers = await backend.db.read_ids(

@@ -10,11 +10,13 @@ import synod
 from replica.console.artifacts.root import ArtifactRoot
 from replica.console.artifacts.tree import FileTree, Mount
 from replica.metadata.assets.file_tree import to_layer
+from replica.metadata.mlflow.store import MlflowStore
 from replica.metadata.model import now_ms
 from replica.metadata.tracking import late_models, recorder
 from replica.metadata.tracking.recovery import spooled_runs, upload_run
 from replica.metadata.transfer.exporter import export
 from replica.metadata.transfer.importer import import_records
+from tests.unit.metadata.maintenance.test_restore import call
 from tests.unit.metadata.tracking.test_requeue import PREEMPTED, job, local_store  # noqa: F401 - fixtures
 
 pytestmark = pytest.mark.usefixtures("local_store")
@@ -210,3 +212,18 @@ def test_keep_spares_the_late_model_that_an_alias_would_have_protected(job, star
     log_model(job.start(key=None), tmp_path, "new")
     kept = job.sync(tmp_path / "node-0")[0].rpartition("synod md alias net@prod ")[2]
     assert [each.name for each in job.md.versions("net") if each.state == "PUBLISHED"][1:-1] == [kept]
+
+
+@pytest.mark.parametrize("change", ["rename", "alias"])
+def test_a_late_spool_leaves_an_alias_at_a_model_that_was_logged_under_another_name(job, start, tmp_path, change):  # noqa: F811
+    (weights := tmp_path / "weights").write_bytes(b"weights")
+    with job.start(key=None) as run:
+        run.log_model(weights, "candidate", aliases="prod", properties={"label": "chosen"})
+    log_model(start(0, key=None), tmp_path, "late")
+    if change == "rename":
+        call(job.md, lambda inner: MlflowStore(inner, str(tmp_path)).registry.models.rename("candidate", "net"))
+    else:
+        job.md.alias("net@prod", "candidate@1")
+    problems = job.sync(tmp_path / "node-0")
+    assert job.md.resolve("net@prod").custom["label"] == "chosen"
+    assert "synod md alias net@prod" in problems[0]
