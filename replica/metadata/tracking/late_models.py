@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from replica.metadata.backend import Backend
+from replica.metadata.lifecycle.records import Header
 from replica.metadata.model import PUBLISHED, Artifact, now_ms
 from replica.metadata.storage.keys import EdgeCode
 from replica.metadata.storage.transaction import TransactionBuilder
@@ -23,8 +24,11 @@ LATE_MS: Final = 5000
 class ModelRegistrar:
     """Registers one run's models. With ``replay``, all of them are late."""
 
-    def __init__(self, report: Callable[[str], object], *, replay: bool) -> None:
+    def __init__(self, header: Header, report: Callable[[str], object], *, replay: bool) -> None:
         self._report, self._replay = report, replay
+        started = header.attempt or header.begin
+        self._started_ms = started.time_ms if started else header.created_ms
+        """The time of a model that has none. By the time of its arrival, it would keep its aliases from newer ones."""
         self._uncommitted: dict[str, str] = {}
         self._notes: dict[str, str] = {}
         """The last report about each alias or model; empty if there is nothing to report."""
@@ -48,7 +52,8 @@ class ModelRegistrar:
                     )
                     newer = None if run in producers else latest.name  # a backfill keeps a run's own order
         aliases = [alias for alias in record.aliases if alias not in changed]
-        version = (await backend.models.write_output(txn, run, name, aliases, logged_ms=record.time_ms, **fields)).name
+        time_ms = record.time_ms or self._started_ms
+        version = (await backend.models.write_output(txn, run, name, aliases, logged_ms=time_ms, **fields)).name
         self._uncommitted = dict.fromkeys(aliases, "")
         for alias in changed:
             self._uncommitted[alias] = (

@@ -125,7 +125,7 @@ class Uploader:
         self.backfill: Backfill | None = None
         self._prune_problem = ""
         self._late_inputs: set[str] = set()
-        self._models = ModelRegistrar(report, replay=replay)
+        self._models = ModelRegistrar(header, report, replay=replay)
         self._for_files: Uploader | None = None
         self._positions: dict[int, Position] = {}
         self._verified = heartbeat is not None and header.id != 0

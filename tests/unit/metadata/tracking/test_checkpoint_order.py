@@ -227,3 +227,12 @@ def test_a_late_spool_leaves_an_alias_at_a_model_that_was_logged_under_another_n
     problems = job.sync(tmp_path / "node-0")
     assert job.md.resolve("net@prod").custom["label"] == "chosen"
     assert "synod md alias net@prod" in problems[0]
+
+
+def test_a_spool_without_times_does_not_keep_an_alias_from_a_newer_spool(job, start, tmp_path, monkeypatch):  # noqa: F811
+    with monkeypatch.context() as released:
+        released.setattr(recorder.Recorder, "_with_time", lambda _, record: record)
+        log_model(start(0, key=None), tmp_path, "old")
+    log_model(start(0, key=None), tmp_path, "new")
+    job.sync(tmp_path / "node-0")
+    assert job.md.resolve("net@prod").custom["label"] == "new"
