@@ -144,7 +144,12 @@ async def join_attempt(backend: Backend, header: Header, *, replay: bool = False
             return chosen
         if attempts and restarts_since(attempt.launch, attempts[-1].launch) < 0 and not replay:
             raise resumed_elsewhere(run.id)
-        raise already_complete(run) if run.state == COMPLETE and not (attempt.reopen or replay) else not_started
+        if run.state != COMPLETE or attempt.reopen or replay:
+            raise not_started
+        # From step 0, rank 0 creates a new run instead of resuming one of another experiment or parent.
+        if attempt.step == 0 and (await find_target(backend, header)).run is None:
+            raise not_started
+        raise already_complete(run)
 
     await backend.files.identity.ensure()
     return bind_header(backend, header, run, await backend.db.transact("join attempt", claim, reading=True))

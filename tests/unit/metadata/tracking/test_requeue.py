@@ -16,6 +16,7 @@ from replica.cli.md import space
 from replica.cli.md.tracking import sync
 from replica.metadata import InvalidValue, NotFound, RunLost, WrongState, fluent
 from replica.metadata.check import check
+from replica.metadata.errors import AttemptNotStarted
 from replica.metadata.lifecycle import attempts
 from replica.metadata.model import DELETED_PROPERTY, now_ms
 from replica.metadata.tracking import owner, ranks, worker
@@ -210,6 +211,29 @@ def test_a_new_experiment_with_an_old_name_truncates_no_run_of_the_renamed_one(j
     assert (losses(job, old.id), losses(job, "synod.run:new")) == ([1, 1], [2, 3])
     assert caplog.text.count("starts a new run") == 1
     assert job.start(experiment="second", reopen=True).id == old.id
+
+
+@pytest.mark.parametrize("change", ["rename", "parent"])
+def test_an_early_rank_waits_for_the_new_run_that_its_rank_0_will_create(job, monkeypatch, change):
+    def start(rank):
+        parent = job.start(key=None) if change == "parent" else None
+        return job.start(experiment="first", step=0, rank=rank, parent=parent)
+
+    with start(0) as old:
+        start(1).finish()
+    if change == "rename":
+        job.md.update(job.md.contexts_of(old.id)[0], name="second")
+    join, created = ranks.join_attempt, []
+
+    async def start_rank_0_after_a_refusal(*arguments, **options):
+        try:
+            return await join(*arguments, **options)
+        except AttemptNotStarted:
+            created.append(await asyncio.to_thread(start, 0))
+            raise
+
+    monkeypatch.setattr(ranks, "join_attempt", start_rank_0_after_a_refusal)
+    assert start(1).id == created[0].id != old.id
 
 
 def test_a_job_with_a_checkpoint_follows_its_run_out_of_the_experiment(job):
