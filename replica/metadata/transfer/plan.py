@@ -29,7 +29,7 @@ class Decision(msgspec.Struct, kw_only=True):
     provenance: Provenance | None = None
     """That of the same object here."""
     diverged_at: int | None = None
-    """The step of a resume in the source that has discarded points which the same run still has here."""
+    """The step of a resume in the source that has discarded points or media that the same run still has here."""
     conflicts: list[str] = []
     renamed: list[str] = []
 

@@ -12,6 +12,7 @@ import msgspec
 from replica.metadata.assets.media_names import step_of
 from replica.metadata.assets.renaming import RETIRED
 from replica.metadata.batching import batched
+from replica.metadata.lifecycle.media import read_media
 from replica.metadata.metrics.names import is_system_metric
 from replica.metadata.mlflow.models.mapping import is_prompt
 from replica.metadata.model import (
@@ -51,6 +52,8 @@ class ImportPlanner:
         """Those that the store has, with the properties that the import adds to them."""
         self._revisions: dict[str, int] = {}
         self._resumed_at: dict[str, int] = {}
+        self._source_media: set[tuple[str | None, int]] = set()
+        """The names and creation times of the source's media, among them those in use that a resume has spared."""
         self._discarded: set[str] = set()
         """The media of steps that a resume has repeated here."""
         self._counterparts: dict[str, list[int | str]] = {}
@@ -69,6 +72,10 @@ class ImportPlanner:
         plan, scope = self.plan, self._scope
         self._revisions[""] = await self._read_types()
         matcher = Matcher(self._metadata, self._source, self.types)
+        files = (record for record in self._source.read(ObjectRecord) if record.type == FILE_TYPE)
+        self._source_media = {
+            (file.name, file.create_time_ms) for file in files if step_of(file.name, file.custom) is not None
+        }
         # All objects are matched, because one that is not selected may show what its model is called here.
         for batch in batched(self._source.read(ObjectRecord), BATCH_OBJECTS):
             matches = await matcher.match(batch)
@@ -139,7 +146,7 @@ class ImportPlanner:
             self._counterparts.setdefault(record.name, []).insert(0, here.name)
 
     async def _find_divergence(self, run: ObjectRecord, decision: Decision) -> int | None:
-        """Return the least step from which the store has points that a resume in the source has discarded."""
+        """Return the least step from which the store has points or media that a resume in the source discarded."""
         if decision.action != "keep" or decision.provenance is None:
             return None
         known = {attempt.key for attempt in decision.provenance.attempts}
@@ -148,8 +155,14 @@ class ImportPlanner:
             for each in inherited(run.attempts)
             if each.key not in known and each.step is not None
         ]
-        names = await self._metadata.metric_names(decision.id) if resumes else []
+        if not resumes:
+            return None
+        names = await self._metadata.metric_names(decision.id)
+        media = await read_media(self._metadata.backend, decision.id, await self._metadata.revision())
         for step, time_ms in sorted(resumes):
+            older = (file for at, file in media if at >= step and file.create_time_ms <= time_ms)
+            if any((file.name, file.create_time_ms) not in self._source_media for file in older):
+                return step
             for name in filterfalse(is_system_metric, names):
                 async for point in self._metadata.metric(decision.id, name, first=step):
                     if point.time_ms <= time_ms:  # a later one may have come from an export without attempts

@@ -112,7 +112,7 @@ def _check_run(token, before, given, after, untimed, *, is_complete):
     certain_cut = cut(old.resumes, given.resumes | given.possible_resumes)
     possible_cut = cut(old.resumes | old.possible_resumes, given.resumes)
     # The source's later points stay out if this copy has any that a resume in the source has discarded.
-    last_step = max(old.points.values(), default=-1)
+    last_step = max([*old.points.values(), *old.media.values()], default=-1)
     if (source_cut := cut(given.resumes | given.possible_resumes, old.resumes)) <= last_step:
         possible_cut = min(possible_cut, source_cut)
     only_here = {point: step for point, step in old.points.items() if point not in given.points}

@@ -220,6 +220,21 @@ def test_a_repeated_move_does_not_mix_the_points_of_two_attempts(md, team, step)
     assert curve(team, team.by_name("Train", "job")) == curve(md, run)
 
 
+@pytest.mark.parametrize("is_spared", [False, True])
+def test_a_repeated_move_does_not_mix_the_media_of_two_attempts(md, team, is_spared):
+    md.define_type("Train", kind="execution")
+    with md.execution("Train", name="job") as run:
+        run.log({"sample": synod.Table([[1]], ["x"])}, step=1)
+    add(team, records_of(md))
+    if is_spared:
+        md.alias("favourite", md.find("synod.file")[0])
+    with md.resume(run.id, step=1, reopen=True) as resumed:
+        resumed.log({"sample": synod.Table([[2]], ["x"])}, step=1)
+    conflicts = add(team, records_of(md)).conflicts
+    assert ["was resumed at step 1 in the source" in each for each in conflicts] == [True] * (not is_spared)
+    assert len(team.find("synod.file")) == len(md.find("synod.file")) == 1 + is_spared
+
+
 @pytest.mark.parametrize("is_moved", [False, True])
 @pytest.mark.parametrize("call_name", ["prune", "gc"])
 def test_a_checkpoint_that_a_restore_brought_back_is_pruned_again(md, team, is_moved, call_name):
