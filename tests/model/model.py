@@ -75,6 +75,8 @@ class Model:
         return version
 
     def rename_model(self, registered, name):
+        for alias in registered.aliases if name != registered.name else ():
+            registered.histories[alias].changed = self.tick()
         self.models[name] = self.models.pop(registered.name)
         registered.name = name
 
@@ -130,10 +132,10 @@ class Model:
         superseded = [file for files in series.values() for file in files[:-keep]]
         run.files = [file for file in run.files if file not in superseded]
 
-    def prune_versions(self, run, keep, name):
+    def prune_versions(self, run, keep, name, spared=()):
         series = [each for each in run.versions if each.model is self.models.get(name) and each.state != PURGED]
         for version in sorted(series, key=lambda version: version.order)[:-keep]:
-            if not self.is_used(version):
+            if not self.is_used(version) and version not in spared:
                 version.state = PURGED
 
     def prune(self, run, keep, pattern):

@@ -11,7 +11,8 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from replica.metadata.backend import Backend
-from replica.metadata.model import PUBLISHED, now_ms
+from replica.metadata.lifecycle.records import Header
+from replica.metadata.model import PUBLISHED, Artifact, now_ms
 from replica.metadata.storage.keys import EdgeCode
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.tracking.records import LoggedFile
@@ -23,23 +24,27 @@ LATE_MS: Final = 5000
 class ModelRegistrar:
     """Registers one run's models. With ``replay``, all of them are late."""
 
-    def __init__(self, report: Callable[[str], object], *, replay: bool) -> None:
+    def __init__(self, header: Header, report: Callable[[str], object], *, replay: bool) -> None:
         self._report, self._replay = report, replay
+        started = header.attempt or header.begin
+        self._started_ms = started.time_ms if started else header.created_ms
+        """The time of a model that has none. By the time of its arrival, it would keep its aliases from newer ones."""
         self._uncommitted: dict[str, str] = {}
         self._notes: dict[str, str] = {}
         """The last report about each alias or model; empty if there is nothing to report."""
+        self._withheld: dict[str, str] = {}
+        """For each alias that was not moved, the external id of the last model that was logged with it."""
 
     async def write(
         self, backend: Backend, txn: TransactionBuilder, run: int, record: LoggedFile, **fields: Any
     ) -> None:
         """Add a model's next version to a transaction. Call `note_committed` if that commits."""
         name, changed, newer = record.name, [], None
-        is_late = record.time_ms and (self._replay or now_ms() - record.time_ms > LATE_MS)
-        if is_late and (item := await txn.get(backend.keys.asset_name(name))) is not None:
-            asset = int(item.value)
+        if record.time_ms and (self._replay or now_ms() - record.time_ms > LATE_MS):
+            asset = 0 if (item := await txn.get(backend.keys.asset_name(name))) is None else int(item.value)
             times = {each: await backend.promotion_log.last_change_ms(txn, asset, each) for each in record.aliases}
             changed = [alias for alias, time_ms in times.items() if time_ms > record.time_ms]
-            if (latest := await backend.assets.newest(asset, {PUBLISHED}, txn.revision)) is not None:
+            if asset and (latest := await backend.assets.newest(asset, {PUBLISHED}, txn.revision)) is not None:
                 external_id, logged_ms = _last_logged(backend).get(name, ("", 0))
                 if (logged_ms if external_id == latest.external_id else latest.create_time_ms) > record.time_ms:
                     producers = await backend.db.read_ids(
@@ -47,7 +52,8 @@ class ModelRegistrar:
                     )
                     newer = None if run in producers else latest.name  # a backfill keeps a run's own order
         aliases = [alias for alias in record.aliases if alias not in changed]
-        version = (await backend.models.write_output(txn, run, name, aliases, logged_ms=record.time_ms, **fields)).name
+        time_ms = record.time_ms or self._started_ms
+        version = (await backend.models.write_output(txn, run, name, aliases, logged_ms=time_ms, **fields)).name
         self._uncommitted = dict.fromkeys(aliases, "")
         for alias in changed:
             self._uncommitted[alias] = (
@@ -64,10 +70,19 @@ class ModelRegistrar:
         """Note that the last `write` has taken effect. Only a replay defers its reports to `flush`."""
         if record.time_ms:
             _last_logged(backend)[record.name] = record.external_id, record.time_ms
+        for alias in record.aliases:
+            if self._uncommitted.get(alias):
+                self._withheld[alias] = record.external_id
+            else:
+                self._withheld.pop(alias, None)
         self._notes |= self._uncommitted
         self._uncommitted = {}
         if not self._replay:
             self.flush()
+
+    def is_protected(self, output: Artifact) -> bool:
+        """Return True if ``keep=`` must spare a version, because the user may still move an alias to it."""
+        return output.external_id in self._withheld.values()
 
     def flush(self) -> None:
         """Report what the models since the last call have left unchanged or displaced."""

@@ -125,7 +125,7 @@ class Uploader:
         self.backfill: Backfill | None = None
         self._prune_problem = ""
         self._late_inputs: set[str] = set()
-        self._models = ModelRegistrar(report, replay=replay)
+        self._models = ModelRegistrar(header, report, replay=replay)
         self._for_files: Uploader | None = None
         self._positions: dict[int, Position] = {}
         self._verified = heartbeat is not None and header.id != 0
@@ -369,7 +369,9 @@ class Uploader:
             self._answered_at = now()
             outputs = await backend.reader.neighbours(run, EdgeCode.OUTPUTS, revision, Artifact)
             own = [output for output in outputs if bool(output.asset) == record.model]
-            return await read_superseded(backend.db, own, record.keep, record.pattern, revision)
+            ids = await read_superseded(backend.db, own, record.keep, record.pattern, revision)
+            protected = {output.id for output in own if self._models.is_protected(output)}
+            return [identity for identity in ids if identity not in protected]
 
         try:
             policy = await default_policy(backend.db, self._storage_options, record.location)
