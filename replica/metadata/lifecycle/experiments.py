@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+import msgspec
 
 from replica.metadata.backend import Backend
 from replica.metadata.errors import NotFound
@@ -10,9 +13,11 @@ from replica.metadata.identifiers import artifact_uri_of, mlflow_experiment_id
 from replica.metadata.model import EXPERIMENT, Context, Execution
 from replica.metadata.objects.past_reader import earlier_states
 from replica.metadata.objects.writer import new_object
-from replica.metadata.storage.codec import decode_object
+from replica.metadata.storage.codec import decode_object, encode
 from replica.metadata.storage.keys import EdgeCode, trailing_id, type_number
 from replica.metadata.storage.transaction import TransactionBuilder
+
+_decode_names: Final = msgspec.msgpack.Decoder(list[str]).decode
 
 
 async def experiments_among(backend: Backend, ids: Iterable[int], revision: int) -> dict[int, Context]:
@@ -39,11 +44,27 @@ async def read_named_experiment(backend: Backend, name: str, revision: int) -> t
 
 
 async def read_former_names(backend: Backend, identity: int, revision: int) -> list[str]:
-    """Return the other names that an object has had, newest first."""
-    if (item := await backend.db.get_key(backend.keys.object(identity), revision)) is None:
+    """Return the other names that an object has had: here, newest first, and then in the sources of imports."""
+    db, keys = backend.db, backend.keys
+    item, imported = await db.fetch_all([keys.object(identity), keys.former_names(identity)], revision)
+    if item is None:
         return []
-    names = [decode_object(state).name async for state in earlier_states(backend.db, item, revision)]
+    names = [decode_object(state).name async for state in earlier_states(db, item, revision)]
+    names += _decode_names(imported.value) if imported else []
     return [each for each in dict.fromkeys(names) if each and each != decode_object(item).name]
+
+
+async def add_former_names(backend: Backend, identity: int, names: Sequence[str]) -> None:
+    """Record names that an experiment had in another store, unless it is known to have had them."""
+    key = backend.keys.former_names(identity)
+
+    async def build(txn: TransactionBuilder) -> None:
+        stored = [] if (item := await txn.get(key)) is None else _decode_names(item.value)
+        known = await read_former_names(backend, identity, txn.revision)
+        if missing := [name for name in names if name not in known and name not in stored]:
+            txn.put(key, encode(missing + stored))
+
+    await backend.db.transact(None, build, reading=True)
 
 
 async def read_contexts(backend: Backend, txn: TransactionBuilder, identity: int) -> list[int]:

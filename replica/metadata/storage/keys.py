@@ -460,6 +460,10 @@ class Keys:
         """What an import knew about an object."""
         return self.origin("object", str(identity))
 
+    def former_names(self, identity: int) -> bytes:
+        """The names that an experiment had in the sources of imports."""
+        return self.origin("former names", str(identity))
+
     def copies(self, uid: str) -> bytes:
         """Maps the uid of imported objects to their ids here."""
         return self.origin("uid", uid)

@@ -10,6 +10,7 @@ from typing import Any, Final
 import msgspec
 
 from replica.metadata.batching import batched
+from replica.metadata.lifecycle.experiments import read_former_names
 from replica.metadata.metrics.bulk_reader import BulkPointReader
 from replica.metadata.model import EXPERIMENT, LOGGED_MODEL_TYPE, AnyObject, Artifact, Execution, Kind, Version
 from replica.metadata.objects.params import read_params
@@ -145,10 +146,13 @@ async def _objects(metadata: AsyncMetadata, ids: Sequence[int], revision: int) -
         objects = [found for found in stored if found is not None]
         assert len(objects) == len(batch), "they were found at this revision"
         owners = [each.id for each in objects if isinstance(each, Execution) or each.type == LOGGED_MODEL_TYPE]
-        params, provenance = await asyncio.gather(
+        experiments = [each.id for each in objects if each.type == EXPERIMENT]
+        params, provenance, names = await asyncio.gather(
             read_params(metadata.backend.db, owners, revision),
             read_provenance(metadata.backend, origin, objects, revision),
+            asyncio.gather(*(read_former_names(metadata.backend, each, revision) for each in experiments)),
         )
+        former_names = dict(zip(experiments, names, strict=True))
         for found in objects:
             asset = assets.get(found.asset) if isinstance(found, Artifact) else None
             if asset is not None and asset.id not in exported:
@@ -156,7 +160,13 @@ async def _objects(metadata: AsyncMetadata, ids: Sequence[int], revision: int) -
                 yield AssetRecord(kind=asset.kind, name=asset.name)
             record = _object(found, "" if asset is None else asset.name, tags[found.id], params.get(found.id, {}))
             own = provenance[found.id]
-            yield msgspec.structs.replace(record, uid=own.uid, attempts=own.attempts, is_updated=own.is_updated)
+            yield msgspec.structs.replace(
+                record,
+                uid=own.uid,
+                attempts=own.attempts,
+                is_updated=own.is_updated,
+                former_names=former_names.get(found.id, []),
+            )
 
 
 async def _edges(metadata: AsyncMetadata, ids: Sequence[int], revision: int) -> AsyncIterator[Record]:

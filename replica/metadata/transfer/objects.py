@@ -16,12 +16,14 @@ from msgspec.structs import replace
 from replica.client.errors import TooLarge
 from replica.metadata.assets.stages import ACTIVE_STAGES
 from replica.metadata.errors import AlreadyExists, InvalidValue
+from replica.metadata.lifecycle.experiments import add_former_names
 from replica.metadata.mlflow.files import upload_id
 from replica.metadata.mlflow.mapping import PARENT_TAG
 from replica.metadata.model import (
     CANCELED,
     DETAILS_PROPERTY,
     DRAFT,
+    EXPERIMENT,
     MODEL_STAGE_TAG,
     MODEL_TYPE,
     PUBLISHED,
@@ -247,8 +249,10 @@ class ObjectLoader:
         return replace(created, asset=asset.id, properties=created.custom)
 
     async def _complete(self, record: ObjectRecord, decision: Decision) -> None:
-        """Add the tags that an object has never had, and the attempts that its run has had in the source."""
+        """Add the tags that an object has never had, and the attempts or names that it has had in the source."""
         provenance = decision.provenance
+        if record.former_names and record.type == EXPERIMENT:
+            await add_former_names(self._backend, decision.id, record.former_names)
         if decision.action == "merge":
             await self._add_tags(decision.id, record.tags)
         if provenance is None:

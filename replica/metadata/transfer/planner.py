@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
-from itertools import filterfalse
 from typing import Final
 
 import msgspec
@@ -12,8 +11,6 @@ import msgspec
 from replica.metadata.assets.media_names import step_of
 from replica.metadata.assets.renaming import RETIRED
 from replica.metadata.batching import batched
-from replica.metadata.lifecycle.media import read_media
-from replica.metadata.metrics.names import is_system_metric
 from replica.metadata.mlflow.models.mapping import is_prompt
 from replica.metadata.model import (
     DELETED_PROPERTY,
@@ -28,9 +25,9 @@ from replica.metadata.model import (
 )
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.transfer.conflicts import ConflictResolver, suffix_of
+from replica.metadata.transfer.divergence import DivergenceFinder
 from replica.metadata.transfer.matching import STAYS_DELETED, Matcher, Types
 from replica.metadata.transfer.plan import Decision, ImportPlan, label_of
-from replica.metadata.transfer.provenance import inherited
 from replica.metadata.transfer.records import ObjectRecord
 from replica.metadata.transfer.report import ImportReport
 from replica.metadata.transfer.selection import Scope
@@ -52,8 +49,7 @@ class ImportPlanner:
         """Those that the store has, with the properties that the import adds to them."""
         self._revisions: dict[str, int] = {}
         self._resumed_at: dict[str, int] = {}
-        self._source_media: set[tuple[str | None, int]] = set()
-        """The names and creation times of the source's media, among them those in use that a resume has spared."""
+        self._divergence = DivergenceFinder(metadata, source)
         self._discarded: set[str] = set()
         """The media of steps that a resume has repeated here."""
         self._counterparts: dict[str, list[int | str]] = {}
@@ -72,10 +68,6 @@ class ImportPlanner:
         plan, scope = self.plan, self._scope
         self._revisions[""] = await self._read_types()
         matcher = Matcher(self._metadata, self._source, self.types)
-        files = (record for record in self._source.read(ObjectRecord) if record.type == FILE_TYPE)
-        self._source_media = {
-            (file.name, file.create_time_ms) for file in files if step_of(file.name, file.custom) is not None
-        }
         # All objects are matched, because one that is not selected may show what its model is called here.
         for batch in batched(self._source.read(ObjectRecord), BATCH_OBJECTS):
             matches = await matcher.match(batch)
@@ -128,7 +120,7 @@ class ImportPlanner:
     async def _note_match(self, record: ObjectRecord, decision: Decision, here: AnyObject) -> None:
         self.plan.decisions[record.id] = decision
         self.plan.note_names(record, here)
-        if (step := await self._find_divergence(record, decision)) is not None:
+        if (step := await self._divergence.find(record, decision)) is not None:
             decision.diverged_at = step
             decision.conflicts.append(
                 f"{label_of(record)} was resumed at step {step} in the source; it keeps the points that it has here, "
@@ -144,30 +136,6 @@ class ImportPlanner:
                 newest[here.asset] = max(newest.get(here.asset, (number, "")), (number, here.version))
         elif record.type == REGISTERED_MODEL_TYPE and record.name and here.name:
             self._counterparts.setdefault(record.name, []).insert(0, here.name)
-
-    async def _find_divergence(self, run: ObjectRecord, decision: Decision) -> int | None:
-        """Return the least step from which the store has points or media that a resume in the source discarded."""
-        if decision.action != "keep" or decision.provenance is None:
-            return None
-        known = {attempt.key for attempt in decision.provenance.attempts}
-        resumes = [
-            (each.step, each.time_ms)
-            for each in inherited(run.attempts)
-            if each.key not in known and each.step is not None
-        ]
-        if not resumes:
-            return None
-        names = await self._metadata.metric_names(decision.id)
-        media = await read_media(self._metadata.backend, decision.id, await self._metadata.revision())
-        for step, time_ms in sorted(resumes):
-            older = (file for at, file in media if at >= step and file.create_time_ms <= time_ms)
-            if any((file.name, file.create_time_ms) not in self._source_media for file in older):
-                return step
-            for name in filterfalse(is_system_metric, names):
-                async for point in self._metadata.metric(decision.id, name, first=step):
-                    if point.time_ms <= time_ms:  # a later one may have come from an export without attempts
-                        return step
-        return None
 
     def _leave_out_discarded_media(self, report: ImportReport) -> None:
         for record in self._source.read(ObjectRecord) if self._resumed_at else ():

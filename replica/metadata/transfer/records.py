@@ -93,6 +93,8 @@ class ObjectRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     attempts: list[RunAttempt] = []
     is_updated: bool = False
     """It has been changed since its creation. Renaming a run, for one, does not show in its update time."""
+    former_names: list[str] = []
+    """Those of an experiment, newest first. The keys of its runs may have been hashed with them."""
 
 
 class EdgeRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag_field="record", tag="edge"):

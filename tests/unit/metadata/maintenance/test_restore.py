@@ -39,7 +39,7 @@ def records_of(md, *, as_released=False):
 
     def strip(record):
         is_object = as_released and isinstance(record, ObjectRecord)
-        return replace(record, uid="", attempts=[], is_updated=False) if is_object else record
+        return replace(record, uid="", attempts=[], is_updated=False, former_names=[]) if is_object else record
 
     return list(map(strip, call(md, read)))
 

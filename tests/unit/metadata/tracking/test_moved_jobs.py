@@ -1,0 +1,63 @@
+"""Requeued jobs whose store has been moved by a backup or an export."""
+
+import time
+
+import pytest
+
+import synod
+from tests.formats.releases.__main__ import run_command
+from tests.unit.metadata.maintenance.test_restore import add, curve, move, records_of
+from tests.unit.metadata.tracking.test_requeue import PREEMPTED, Job, job, local_store, log  # noqa: F401 - fixtures
+
+pytestmark = pytest.mark.usefixtures("local_store")
+
+
+def move_twice(source, path):
+    """Return the job in a third store, which it has reached by a backup and then by a Parquet export."""
+    second, third = Job(source.store), Job(source.store)
+    move(source.md, second.md, path / "backup")
+    for command, each in (("export", second), ("import", third)):
+        run_command("md", command, path / "export.parquet", "--endpoints", each.store.url, "--prefix", each.prefix)
+    return third
+
+
+@pytest.fixture
+def renamed(job, tmp_path):  # noqa: F811
+    log(job.start(experiment="first", step=0), [1, 1, 1]).finish(PREEMPTED)
+    job.md.update(job.md.contexts_of(job.run)[0], name="second")
+    return move_twice(job, tmp_path)
+
+
+def test_a_key_follows_its_renamed_experiment_into_another_store(renamed):
+    log(renamed.start(experiment="second", step=1), [2]).finish()
+    assert renamed.values() == [1, 2]
+
+
+def test_a_new_experiment_with_the_old_name_truncates_no_moved_run(renamed):
+    old = renamed.run
+    renamed.start(experiment="first", key=None).finish()
+    log(renamed.start(experiment="first", step=1), [2]).finish()
+    assert curve(renamed.md, old) == [1, 1, 1]
+
+
+@pytest.mark.parametrize("logged", ["points", "media"])
+@pytest.mark.parametrize("steps_again", [0, 2])
+def test_a_repeated_move_notices_a_resume_on_a_host_whose_clock_is_behind(job, monkeypatch, logged, steps_again):  # noqa: F811
+    def train(value, first, last):
+        run = job.start(step=first)
+        for step in range(first, last):
+            run.log({"loss": value} if logged == "points" else {"sample": synod.Table([[value]], ["x"])}, step=step)
+        run.finish(PREEMPTED)
+
+    def contents():
+        return curve(copy.md, copy.run), sorted(copy.md.files(copy.run))
+
+    copy = Job(job.store)
+    train(1, 0, 3)
+    add(copy.md, records_of(job.md))
+    before = contents()
+    monkeypatch.setattr(time, "time_ns", lambda real=time.time_ns: real() - 3600 * 10**9)
+    train(2, 1, 1 + steps_again)
+    (conflict,) = add(copy.md, records_of(job.md)).conflicts
+    assert "was resumed at step 1 in the source" in conflict
+    assert contents() == before
