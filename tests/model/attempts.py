@@ -106,7 +106,8 @@ def _apply(model, attempt, record, withheld=None):
             run.files.append(File(name, content, (attempt.started, time), step=step))
         case ("model", name, content, time, keep, alias):
             version = model.add_version(name, content, run, order=(attempt.started, time))
-            if alias and version.model.histories.get(alias, History()).changed < time:
+            changed = max(version.model.histories.get(alias, History()).changed, model.released_names.get(name, 0))
+            if alias and changed < time:
                 version.model.aliases[alias] = version
                 record_moves(model)
                 version.model.histories[alias].changed = time

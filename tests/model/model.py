@@ -18,6 +18,8 @@ class Model:
         """The attempts whose process is alive."""
         self.spools = []
         """The attempts that have left a spool behind, oldest first."""
+        self.released_names = {}
+        """When a model last gave up each name."""
         self.protects_versions = False
         self._clock = itertools.count(1)
 
@@ -77,11 +79,14 @@ class Model:
     def rename_model(self, registered, name):
         for alias in registered.aliases if name != registered.name else ():
             registered.histories[alias].changed = self.tick()
+        if name != registered.name:
+            self.released_names[registered.name] = self.tick()
         self.models[name] = self.models.pop(registered.name)
         registered.name = name
 
     def delete_model(self, registered):
         del self.models[registered.name]
+        self.released_names[registered.name] = self.tick()
         registered.deleted, registered.aliases = True, {}
         for version in registered.versions:
             if version.state != PURGED:

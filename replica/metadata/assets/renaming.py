@@ -20,7 +20,7 @@ from replica.metadata.assets.aliases import AliasStore
 from replica.metadata.assets.promotion_log import PromotionLog
 from replica.metadata.assets.versions import AssetStore
 from replica.metadata.errors import AlreadyExists
-from replica.metadata.model import ARCHIVED, PURGED, Asset
+from replica.metadata.model import ARCHIVED, PURGED, Asset, now_ms
 from replica.metadata.storage.codec import encode
 from replica.metadata.storage.database import Database
 from replica.metadata.storage.keys import trailing_id
@@ -65,6 +65,7 @@ class AssetRenamer:
         await txn.require_absent(keys.asset_name(name), lambda _: AlreadyExists(f"an asset is called {name!r}"))
         renamed = msgspec.structs.replace(asset, name=name, revision=0)
         txn.delete(keys.asset_name(asset.name))
+        txn.put(keys.name_release(asset.name), b"%d" % now_ms())  # for the models that still wait in a spool
         txn.put(keys.asset_name(name), b"%d" % asset.id)
         txn.put(keys.asset(asset.id), encode(renamed))
         if await txn.get(keys.renaming(asset.id)) is not None:

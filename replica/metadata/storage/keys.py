@@ -464,6 +464,10 @@ class Keys:
         """The names that an experiment had in the sources of imports."""
         return self.origin("former names", str(identity))
 
+    def name_release(self, name: str) -> bytes:
+        """When the asset with this name was last renamed or deleted, in ms."""
+        return self.origin("released name", name)
+
     def copies(self, uid: str) -> bytes:
         """Maps the uid of imported objects to their ids here."""
         return self.origin("uid", uid)

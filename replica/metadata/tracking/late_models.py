@@ -1,7 +1,8 @@
 """Registers the models of a spool, which may arrive after newer models or later changes of their aliases.
 
 An alias moves only if its last change was requested before the model was logged, by the clocks of the two clients.
-Versions are numbered on arrival, so a late one does become ``latest``. Both cases are reported.
+Deleting or renaming a model changes all aliases under its name. Versions are numbered on arrival, so a late one does
+become ``latest``. Both cases are reported.
 """
 
 from __future__ import annotations
@@ -39,11 +40,14 @@ class ModelRegistrar:
         self, backend: Backend, txn: TransactionBuilder, run: int, record: LoggedFile, **fields: Any
     ) -> None:
         """Add a model's next version to a transaction. Call `note_committed` if that commits."""
-        name, changed, newer = record.name, [], None
+        name, changed, newer, is_released = record.name, [], None, False
         if record.time_ms and (self._replay or now_ms() - record.time_ms > LATE_MS):
+            await txn.prefetch([backend.keys.asset_name(name), backend.keys.name_release(name)])
             asset = 0 if (item := await txn.get(backend.keys.asset_name(name))) is None else int(item.value)
+            release = await txn.get(backend.keys.name_release(name))
+            is_released = release is not None and int(release.value) > record.time_ms
             times = {each: await backend.promotion_log.last_change_ms(txn, asset, each) for each in record.aliases}
-            changed = [alias for alias, time_ms in times.items() if time_ms > record.time_ms]
+            changed = [alias for alias, time_ms in times.items() if is_released or time_ms > record.time_ms]
             if asset and (latest := await backend.assets.newest(asset, {PUBLISHED}, txn.revision)) is not None:
                 external_id, logged_ms = _last_logged(backend).get(name, ("", 0))
                 if (logged_ms if external_id == latest.external_id else latest.create_time_ms) > record.time_ms:
@@ -56,14 +60,20 @@ class ModelRegistrar:
         version = (await backend.models.write_output(txn, run, name, aliases, logged_ms=time_ms, **fields)).name
         self._uncommitted = dict.fromkeys(aliases, "")
         for alias in changed:
+            change = f"a model called {name} was deleted or renamed" if is_released else f"{alias} was changed"
             self._uncommitted[alias] = (
-                f"run {run}: {version} is registered, but {alias} was changed after it was logged, and stays as it "
-                f"is. To move the alias: {shlex.join(['synod', 'md', 'alias', alias, version or ''])}"
+                f"run {run}: {version} is registered, but {change} after it was logged, so the alias stays as it "
+                f"is. To move it: {shlex.join(['synod', 'md', 'alias', alias, version or ''])}"
             )
         if newer:
             self._uncommitted[name] = (
                 f"run {run}: {name} and {name}@latest now name this run's model, although it was logged before "
                 f"{newer} was registered. To serve a chosen version, use its number or an alias"
+            )
+        elif is_released:
+            self._uncommitted[name] = (
+                f"run {run}: {name} and {name}@latest now name this run's model, although a model called {name} was "
+                "deleted or renamed after it was logged. Delete this one too if it must not be served"
             )
 
     def note_committed(self, backend: Backend, record: LoggedFile) -> None:

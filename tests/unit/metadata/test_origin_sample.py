@@ -41,3 +41,7 @@ def test_the_sample_recognises_what_it_has_received_and_orders_late_models():
     assert runs_and_served_job() == (["earlier", "imported", "synced"], "synced")
     run_command("md", "sync", "sample/later")  # logged after `synced`, but before that was uploaded
     assert runs_and_served_job() == (["earlier", "imported", "later", "synced"], "later")
+    with synod.connect(STORE) as store:
+        assert sorted(synod.Metadata(store).aliases()) == ["net@prod", "new@prod"]
+    with synod.start_run(experiment="second", key="job", reopen=True) as run:
+        assert run.name == "imported"

@@ -236,3 +236,24 @@ def test_a_spool_without_times_does_not_keep_an_alias_from_a_newer_spool(job, st
     log_model(start(0, key=None), tmp_path, "new")
     job.sync(tmp_path / "node-0")
     assert job.md.resolve("net@prod").custom["label"] == "new"
+
+
+@pytest.mark.parametrize("change", ["rename", "delete"])
+@pytest.mark.parametrize("is_late", [False, True])
+def test_a_late_spool_does_not_serve_under_the_name_of_a_model_that_has_gone(job, start, tmp_path, change, is_late):  # noqa: F811
+    def remove_name(inner):
+        models = MlflowStore(inner, str(tmp_path)).registry.models
+        return models.rename("net", "other") if change == "rename" else models.delete("net")
+
+    log_model(job.start(key=None), tmp_path, "first")
+    if is_late:
+        log_model(start(0, key=None), tmp_path, "spooled")
+    call(job.md, remove_name)
+    if not is_late:
+        log_model(start(0, key=None), tmp_path, "spooled")
+    problems = job.sync(tmp_path / "node-0")
+    assert job.md.resolve("net@1").custom["label"] == "spooled"
+    assert ("net@prod" in job.md.aliases()) == (not is_late)
+    assert [("deleted or renamed" in each, "md alias net@prod net@1" in each) for each in problems] == (
+        [(True, True), (True, False)] if is_late else []
+    )
