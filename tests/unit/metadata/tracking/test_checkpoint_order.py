@@ -257,3 +257,14 @@ def test_a_late_spool_does_not_serve_under_the_name_of_a_model_that_has_gone(job
     assert [("deleted or renamed" in each, "md alias net@prod net@1" in each) for each in problems] == (
         [(True, True), (True, False)] if is_late else []
     )
+
+
+def test_the_second_model_of_a_late_spool_leaves_an_alias_that_is_older_than_its_asset(job, start, tmp_path):  # noqa: F811
+    (weights := tmp_path / "weights").write_bytes(b"weights")
+    with job.start(key=None) as run:
+        run.log_model(weights, "candidate", properties={"label": "chosen"})
+    log_model(start(0, key=None), tmp_path, "first", "second")
+    job.md.alias("net@prod", "candidate@1")
+    (problem,) = job.sync(tmp_path / "node-0")
+    assert job.md.resolve("net@prod").custom["label"] == "chosen"
+    assert problem.endswith("synod md alias net@prod net@2")
