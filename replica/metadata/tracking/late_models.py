@@ -11,6 +11,7 @@ import shlex
 from collections.abc import Callable
 from typing import Any, Final
 
+from replica.metadata.assets.references import LATEST
 from replica.metadata.backend import Backend
 from replica.metadata.lifecycle.records import Header
 from replica.metadata.model import PUBLISHED, Artifact, now_ms
@@ -65,13 +66,15 @@ class ModelRegistrar:
                 f"run {run}: {version} is registered, but {change} after it was logged, so the alias stays as it "
                 f"is. To move it: {shlex.join(['synod', 'md', 'alias', alias, version or ''])}"
             )
+        released = f"{name}@{LATEST}"
+        self._uncommitted[released] = ""  # a model that was logged after the deletion withdraws the report
         if newer:
             self._uncommitted[name] = (
                 f"run {run}: {name} and {name}@latest now name this run's model, although it was logged before "
                 f"{newer} was registered. To serve a chosen version, use its number or an alias"
             )
         elif is_released:
-            self._uncommitted[name] = (
+            self._uncommitted[released] = (
                 f"run {run}: {name} and {name}@latest now name this run's model, although a model called {name} was "
                 "deleted or renamed after it was logged. Delete this one too if it must not be served"
             )

@@ -268,3 +268,13 @@ def test_the_second_model_of_a_late_spool_leaves_an_alias_that_is_older_than_its
     (problem,) = job.sync(tmp_path / "node-0")
     assert job.md.resolve("net@prod").custom["label"] == "chosen"
     assert problem.endswith("synod md alias net@prod net@2")
+
+
+def test_a_model_that_was_logged_after_a_deletion_is_not_reported_as_logged_before(job, start, tmp_path):  # noqa: F811
+    log_model(job.start(key=None), tmp_path, "first")
+    (run := start(0, key=None)).log_model(tmp_path / "weights", "net", aliases="prod")
+    next_millisecond()
+    call(job.md, lambda inner: MlflowStore(inner, str(tmp_path)).registry.models.delete("net"))
+    log_model(run, tmp_path, "after")
+    assert not job.sync(tmp_path / "node-0")
+    assert job.md.resolve("net@prod").custom["label"] == "after"
