@@ -1,7 +1,7 @@
 """Finds the runs of which the store has points or media that a resume in an import's source has since discarded.
 
 What was logged before such a resume is suspect by its time. Clocks differ between hosts, so what the source lacks is
-suspect too, unless a resume in this store has logged it.
+suspect too, unless a resume in this store has logged it, or the source's run has no such metric or media key.
 """
 
 from __future__ import annotations
@@ -11,10 +11,10 @@ from functools import cached_property
 from itertools import filterfalse
 from typing import TypeAlias
 
-from replica.metadata.assets.media_names import step_of
+from replica.metadata.assets.media_names import parse_media_name, step_of
 from replica.metadata.lifecycle.media import read_media
 from replica.metadata.metrics.names import is_system_metric
-from replica.metadata.model import FILE_TYPE
+from replica.metadata.model import FILE_TYPE, Artifact
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.transfer.plan import Decision
 from replica.metadata.transfer.provenance import inherited
@@ -31,10 +31,13 @@ class DivergenceFinder:
         self._metadata, self._source = metadata, source
         self._media: set[tuple[str | None, int]] = set()
         """The names and creation times of the source's media, among them those in use that a resume has spared."""
+        self._media_keys: set[tuple[str | None, str | None]] = set()
+        """The id of each run in the source, with each key of its media."""
         self._resume_steps: dict[str, set[int]] = {}
         for record in source.read(ObjectRecord):
             if record.type == FILE_TYPE and step_of(record.name, record.custom) is not None:
                 self._media.add((record.name, record.create_time_ms))
+                self._media_keys.add((source.producers.get(record.id), _media_key(record.name)))
             elif steps := {each.step for each in inherited(record.attempts) if each.step is not None}:
                 self._resume_steps[record.id] = steps
 
@@ -55,8 +58,10 @@ class DivergenceFinder:
         media = await read_media(self._metadata.backend, decision.id, await self._metadata.revision())
         only_here = [(at, file) for at, file in media if (file.name, file.create_time_ms) not in self._media]
         for step, time_ms in sorted(resumes):
-            if any(at >= step and (at < own_from or file.create_time_ms <= time_ms) for at, file in only_here):
-                return step
+            for at, file in (each for each in only_here if each[0] >= step):
+                is_lacking = at < own_from and (run.id, _media_key(file.name)) in self._media_keys
+                if is_lacking or _logged_ms(file) <= time_ms:
+                    return step
             for name in filterfalse(is_system_metric, names):
                 first = None
                 async for point in self._metadata.metric(decision.id, name, first=step):
@@ -78,3 +83,13 @@ class DivergenceFinder:
                 points = [(step, time_ms) for step, _, time_ms in record.points if step >= resume]
                 found[key] = min(filter(None, [found.get(key), *points]), default=None)
         return found
+
+
+def _media_key(path: str | None) -> str | None:
+    return None if (name := parse_media_name(path or "")) is None else name.key
+
+
+def _logged_ms(file: Artifact) -> int:
+    """Return when media were logged. They may have waited in a spool until their creation."""
+    name = parse_media_name(file.name or "")
+    return file.create_time_ms if name is None else min(name.time_ms, file.create_time_ms)

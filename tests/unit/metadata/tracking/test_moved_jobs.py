@@ -61,3 +61,20 @@ def test_a_repeated_move_notices_a_resume_on_a_host_whose_clock_is_behind(job, m
     (conflict,) = add(copy.md, records_of(job.md)).conflicts
     assert "was resumed at step 1 in the source" in conflict
     assert contents() == before
+
+
+@pytest.mark.parametrize("logged", ["points", "media"])
+def test_a_copy_that_was_evaluated_under_another_name_gets_the_rest_of_its_run(job, logged):  # noqa: F811
+    def train(step):
+        run = job.start(step=step)
+        run.log({"loss": step, "sample": synod.Table([[step]], ["x"])}, step=step)
+        run.finish(PREEMPTED)
+
+    copy = Job(job.store)
+    train(0)
+    add(copy.md, records_of(job.md))
+    train(1)
+    with copy.md.resume(copy.run.id) as run:
+        run.log({"evaluation": 1 if logged == "points" else synod.Table([[1]], ["x"])}, step=1)
+    assert not [each for each in add(copy.md, records_of(job.md)).conflicts if "was resumed" in each]
+    assert copy.values() == [0, 1]
