@@ -26,7 +26,9 @@ LATE_MS: Final = 5000
 class ModelRegistrar:
     """Registers one run's models. With ``replay``, all of them are late."""
 
-    def __init__(self, header: Header, report: Callable[[str], object], *, replay: bool) -> None:
+    def __init__(
+        self, header: Header, report: Callable[[str], object], withheld: dict[str, str], *, replay: bool
+    ) -> None:
         self._report, self._replay = report, replay
         started = header.attempt or header.begin
         self._started_ms = started.time_ms if started else header.created_ms
@@ -34,7 +36,7 @@ class ModelRegistrar:
         self._uncommitted: dict[str, str] = {}
         self._notes: dict[str, str] = {}
         """The last report about each alias or model; empty if there is nothing to report."""
-        self._withheld: dict[str, str] = {}
+        self._withheld = withheld
         """For each alias that was not moved, the external id of the last model that was logged with it."""
 
     async def write(

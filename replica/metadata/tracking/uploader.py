@@ -105,6 +105,7 @@ class Uploader:
         replay: bool = False,
         on_transfer: Callable[[], None] = lambda: None,
         live: Recorder | None = None,
+        withheld: dict[str, str] | None = None,
     ) -> None:
         self.backend = backend
         self.header = header
@@ -125,7 +126,9 @@ class Uploader:
         self.backfill: Backfill | None = None
         self._prune_problem = ""
         self._late_inputs: set[str] = set()
-        self._models = ModelRegistrar(header, report, replay=replay)
+        self._withheld = {} if withheld is None else withheld
+        """The models that ``keep=`` spares. Shared with the uploader for files, which prunes too."""
+        self._models = ModelRegistrar(header, report, self._withheld, replay=replay)
         self._for_files: Uploader | None = None
         self._positions: dict[int, Position] = {}
         self._verified = heartbeat is not None and header.id != 0
@@ -260,7 +263,11 @@ class Uploader:
         """Upload files through an uploader of their own, whose progress does not hide a stall of this one."""
         if self._for_files is None:
             self._for_files = Uploader(
-                self.backend, self.header, storage_options=self._storage_options, live=self._live
+                self.backend,
+                self.header,
+                storage_options=self._storage_options,
+                live=self._live,
+                withheld=self._withheld,
             )
         await self._for_files.while_answered(work(self._for_files), timeout_s)
 

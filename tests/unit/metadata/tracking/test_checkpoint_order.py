@@ -278,3 +278,14 @@ def test_a_model_that_was_logged_after_a_deletion_is_not_reported_as_logged_befo
     log_model(run, tmp_path, "after")
     assert not job.sync(tmp_path / "node-0")
     assert job.md.resolve("net@prod").custom["label"] == "after"
+
+
+def test_keep_spares_the_late_model_of_a_live_run_that_was_uploaded_in_the_background(job, tmp_path, monkeypatch):  # noqa: F811
+    log_model(job.start(key=None), tmp_path, "new")
+    monkeypatch.setattr(recorder, "now_ms", lambda: now_ms() - 3_600_000)
+    with job.start(key=None) as run:
+        run.log_model(tmp_path / "weights", "net", aliases="prod", keep=1, background=True)
+        run.flush()
+        run.log_model(tmp_path / "weights", "net", keep=1)
+    assert job.md.resolve("net@prod").name == "net@1"
+    assert [each.state for each in job.md.versions("net")] == ["PUBLISHED"] * 3
