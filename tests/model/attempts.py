@@ -30,7 +30,8 @@ def start(model, attempt, run=None, *, leased):
     run = run or find_keyed_run(model, attempt)
     if run is None:
         key = None if attempt.key is None else (attempt.experiment, attempt.key)
-        run = model.add_run(attempt.name, attempt.experiment, key=key, mlflow_id=attempt.mlflow_id)
+        is_taken = any(each.mlflow_id == attempt.mlflow_id for each in model.runs)  # by a run that the key spares
+        run = model.add_run(attempt.name, attempt.experiment, key=key, mlflow_id="" if is_taken else attempt.mlflow_id)
     elif run.attempts and attempt.started < run.attempts[-1].started:
         attempt.run, attempt.superseded = run, True
         run.attempts = sorted([*run.attempts, attempt], key=lambda each: each.started)

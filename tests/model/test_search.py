@@ -57,3 +57,17 @@ def test_a_late_spool_leaves_an_alias_at_a_newer_model(tmp_path):
             assert state.world.model.models["vit"].aliases["best"].number == 2
         finally:
             state.teardown()
+
+
+def test_a_late_spool_from_step_0_gets_a_run_of_its_own_beside_a_moved_one(tmp_path):
+    job = {"name": "tuned", "experiment": "vision", "key": "job", "reopen": False, "work": [("file", "best.pt", None)]}
+    with clusters.in_process(tmp_path) as cluster, internals.without_background_uploads():
+        state = Search(cluster, thorough=True).machine()
+        try:
+            state.first_training(host="host-a", step=None, end="FAILED", **job)
+            state.train_offline(host="host-b", step=0, end="crash", **job)
+            state.move_run(name="speech", run=0)
+            state.sync(attempt=0, whole_host=False)
+            assert [run.experiment.name for run in state.world.model.runs] == ["speech", "vision"]
+        finally:
+            state.teardown()

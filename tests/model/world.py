@@ -77,8 +77,13 @@ class World:
         model, md = self.model, self.md.target
         for experiment in model.experiments:
             experiment.id = experiment.id or md.by_name("synod.experiment", experiment.name).id
-        for run in model.runs:
+        for run in (run for run in model.runs if run.mlflow_id):
             run.id = run.id or md.by_external_id(run.mlflow_id).id
+        if unknown := [run for run in model.runs if not run.id]:  # the store has chosen their external ids
+            known = {run.id for run in model.runs}
+            created = sorted(md.find("synod.run"), key=lambda run: run.created)
+            for run, stored in zip(unknown, [each for each in created if each.id not in known], strict=True):
+                run.id, run.mlflow_id = stored.id, stored.external_id
         for version in model.versions:
             version.id = version.id or md.resolve(version.ref).id
 

@@ -94,7 +94,10 @@ class Run:
 
     @property
     def mlflow_id(self) -> str:
-        """The 32 hexadecimal digits by which MLflow's API knows the run. Native calls accept them too."""
+        """The 32 hexadecimal digits by which MLflow's API knows the run. Native calls accept them too.
+
+        Until a run with a key has reached the store, this is the id of the first run with that key and experiment name.
+        """
         if self._role.execution is None and (begin := self._role.header.begin) and begin.external_id:
             return begin.external_id
         return self.execution.mlflow_id
