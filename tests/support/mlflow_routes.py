@@ -13,7 +13,9 @@ from replica.console import Settings, create_app
 from replica.console.artifacts.root import ArtifactRoot
 from replica.console.artifacts.tree import RunTrees
 from replica.console.mlflow.api import MlflowApi
+from replica.kv.operations import Add
 from replica.metadata.storage.file_paths import prefix_tag
+from replica.metadata.storage.serials import BLOCK_SERIALS
 from tests import counts
 from tests.support.traces import V3, export_request, feedback, location, span, summary
 
@@ -263,5 +265,6 @@ async def assert_budgets(client, meter, extra_requests=0):
         assert response.is_success, (route, response.text)
         confirmation = route in CONFIRMED_FIRST and "round of 1: WhoAmI()" in cost.log
         # Any write may request the next block of serial numbers, without waiting for it.
-        allowance = {"rounds": confirmation, "requests": (route in WRITES) + extra_requests}
+        cost.requests -= any(isinstance(write, Add) and write.delta == BLOCK_SERIALS for write in cost.written)
+        allowance = {"rounds": confirmation, "requests": extra_requests}
         counts.check(f"route {route}", cost, exactly=(), at_most=("rounds", "requests"), allowance=allowance)
