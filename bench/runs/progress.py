@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from typing import Protocol, Self
+from typing import Final, Protocol, Self
 
 from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
@@ -12,6 +12,9 @@ from bench.output import literal_text
 from bench.results import RunResult
 from bench.runs.planning import Plan, expected_s
 from replica.output import printable
+
+SHOWN_LOG_LINES: Final = 3
+"""Of each replica of a failed run. The run's result file has more."""
 
 
 class ProgressListener(Protocol):
@@ -92,6 +95,9 @@ class ProgressDisplay:
             self.message(f"without netem: {run.network.fallback}")
         if run is not None and run.failure is not None:
             self.message(f"{run.id} failed: {run.failure.reason}")
+            for replica, lines in run.failure.logs.items():
+                for line in lines[-SHOWN_LOG_LINES:]:
+                    self.message(f"  {replica}: {line}")
         elif run is not None and run.verdict.bad:
             self.message(f"{run.id}: {run.verdict.answer}: {run.verdict.reason}")
 

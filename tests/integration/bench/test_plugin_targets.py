@@ -8,13 +8,14 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
+from rich.console import Console
 
 from bench.cli import bench
 from bench.load.plugins import import_plugin
 from bench.results import read_results
 from bench.runs.inputs import input_digests
 from bench.runs.planning import plan_suite
-from bench.runs.progress import SilentProgress
+from bench.runs.progress import ProgressDisplay, SilentProgress
 from bench.runs.runner import Settings, run_suite
 from bench.suites.config import SuiteError, parse_suite
 from bench.targets import known_targets, member_process
@@ -88,10 +89,12 @@ async def test_a_failed_final_read_is_retried_and_never_fails_the_run(tmp_path, 
     assert ("no leader yet" in run.verdict.reason) == (answer == "unknown")
 
 
-async def test_a_member_that_cannot_start_fails_the_run_with_its_output(tmp_path):
+async def test_a_member_that_cannot_start_fails_the_run_with_its_output(tmp_path, capsys):
     run = await run_once(suite_of(options={"log": "missing/log"}), tmp_path)
     assert "replica 1 died" in run.failure.reason
     assert "FileNotFoundError" in run.failure.logs["replica 1"][-1]
+    ProgressDisplay(Console()).ended(run, 1.0)
+    assert "replica 1: FileNotFoundError" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(
