@@ -57,7 +57,7 @@ PLAN: Final = (
     ),
     _mlflow("mlflow", 80, "mlflow --runs 10000 --repetitions 7"),
     Measurement(
-        "etcd", 750, _suite("gateway", "page", "count", "get", "cas", "put") + " --seconds 2", _ONCE, ("etcd", "Go")
+        "etcd", 920, _suite("gateway", "page", "count", "get", "cas", "put") + " --seconds 2", _ONCE, ("etcd", "Go")
     ),
     Measurement("own-client", 400, _suite(_OWN_SUITE, "own-client"), _SHORT, ("etcd",)),
     Measurement(

@@ -44,6 +44,7 @@ def test_short_runs_alternate_around_etcd_and_include_synods_checkpoints(monkeyp
     synod, etcd, control, *second = (plan.label for plan in puts[:6])
     assert second == [control, etcd, synod]
     assert len(puts) == 3 * 12
+    assert {plan.experiment.name for plan in plans if plan.label == control} == {"page", "count", "get", "cas", "put"}
     assert len({plan.deployment for plan in puts}) == 3
     longest_interval_s = 2 * puts[0].shape.node["storage"]["state_commit_ms"] / 1000
     assert all(plan.load.warm_up_s + plan.load.seconds > longest_interval_s for plan in plans)
