@@ -6,6 +6,7 @@ import math
 import os
 import re
 import sqlite3
+import stat
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
@@ -212,9 +213,17 @@ def _printable(text: object) -> str:
     return str(text).encode(errors="backslashreplace").decode()
 
 
+def _mode(path: Path) -> int:
+    """Return a path's mode, or 0 if it is missing. Since Python 3.14, `Path.is_dir` hides all other errors too."""
+    try:
+        return path.stat().st_mode
+    except (FileNotFoundError, NotADirectoryError):
+        return 0
+
+
 def _entries(directory: Path, file: str = "meta.yaml") -> Iterator[Path]:
     """Yield the subdirectories that have a file, and the damaged entries that should have it."""
-    if directory.is_dir():
+    if stat.S_ISDIR(_mode(directory)):
         for name in sorted(each.name for each in directory.iterdir()):
             if name != "lost+found" and _is_entry(directory / name, file):
                 yield directory / name
@@ -236,9 +245,9 @@ def _is_entry(place: Path, file: str) -> bool:
 
 def _files(directory: Path, prefix: str = "") -> Iterator[tuple[str, Path]]:
     """Yield the files under a directory, with their relative paths. Unlike `Path.rglob`, it raises `OSError`."""
-    for path in sorted(directory.iterdir()) if directory.is_dir() else ():
+    for path in sorted(directory.iterdir()) if stat.S_ISDIR(_mode(directory)) else ():
         key = prefix + os.fsencode(path.name).decode(errors="backslashreplace")
-        if path.is_file():
+        if stat.S_ISREG(_mode(path)):
             yield key, path
         elif not path.is_symlink():
             yield from _files(path, f"{key}/")
