@@ -148,6 +148,7 @@ async def test_it_works_where_a_loop_is_running_already(cluster):
     assert asyncio.get_running_loop().is_running()
 
 
+@pytest.mark.filterwarnings("ignore:.*get_event_loop_policy:DeprecationWarning")  # since Python 3.14
 def test_it_sets_no_policy_and_no_loop(store):
     policy = asyncio.get_event_loop_policy()
     store.put("a", "1")
