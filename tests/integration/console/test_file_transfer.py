@@ -212,7 +212,7 @@ def test_pickled_data_hold_the_credential_only_for_a_child_process(site, monkeyp
     site.record(site.console()[0])
     md = site.metadata()
     data = md.open(md.draft("dataset", "frame", data={"x": [1]}))
-    saved, sent = pickle.dumps(data), ForkingPickler.dumps(data)
+    saved, sent = pickle.dumps(data), bytes(ForkingPickler.dumps(data))
     assert b"writer" not in saved
 
     def read(copy):
