@@ -20,6 +20,7 @@ from replica.metadata.check import check
 from replica.metadata.errors import AttemptNotStarted
 from replica.metadata.lifecycle import attempts
 from replica.metadata.model import DELETED_PROPERTY, now_ms
+from replica.metadata.storage.keys import Keys
 from replica.metadata.tracking import owner, ranks, worker
 from replica.metadata.tracking.launch import detect_launch
 from replica.metadata.tracking.recovery import spooled_runs, upload_run
@@ -766,5 +767,23 @@ def test_the_spool_of_an_unkeyed_run_that_continues_elsewhere_goes_to_its_attemp
     assert (job.sync(killed), spooled_runs([killed])) == ([], [])
     assert [point.value for point in job.md.attempt_metrics(job.run, 1)["loss"]] == [1, *unsent]
     assert (job.values(), job.run.state) == ([1, 2], "RUNNING")
+    with suppress(RunLost):
+        first.finish(PREEMPTED)
+
+
+@pytest.mark.parametrize("unsent", [[], [9]])
+def test_a_fenced_spool_without_a_later_attempt_is_deleted_only_if_all_was_sent(job, tmp_path, monkeypatch, unsent):
+    monkeypatch.setenv("SYNOD_SPOOL", str(tmp_path / "live"))
+    first = log(job.start(key=None), [1])
+    first.log_artifact(b"weights", "last.pt", background=True)
+    first.flush()
+    log(first, unsent)
+    killed = shutil.copytree(tmp_path / "live", tmp_path / "killed")
+    monkeypatch.setattr(Log, "liveness", lambda log: Liveness.DEAD if killed in log.path.parents else Liveness.ALIVE)
+    job.store.put(Keys(job.prefix).fence(first.id), b"")  # an earlier release resumes by id, and records no attempt
+    problems = job.sync(killed)
+    assert len(problems) == len(spooled_runs([killed])) == len(unsent)
+    assert all("Its spool is kept" in problem for problem in problems)
+    assert (job.values(), job.run.state) == ([1], "RUNNING")
     with suppress(RunLost):
         first.finish(PREEMPTED)

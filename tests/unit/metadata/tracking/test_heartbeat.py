@@ -1,0 +1,41 @@
+"""Which failed renewals of a run's lease count as an outage, after which the run is reclaimed."""
+
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
+
+import pytest
+
+from replica.client.errors import Closed, LeaseUnknown, Unavailable
+from replica.metadata import RunLost
+from replica.metadata.tracking import heartbeat
+
+TTL_S = 0.03
+
+
+async def lose_lease(monkeypatch, *, paused_s):
+    """Let a renewal fail after ``paused_s``, and the next find the lease gone. Return the number of reclaims."""
+    clock = SimpleNamespace(seconds=0.0)
+    errors = [Unavailable("no quorum"), LeaseUnknown("it has expired"), Closed("the store is closed")]
+
+    async def renew_lease(*_, **__):
+        clock.seconds += paused_s
+        raise errors.pop(0)
+
+    lease = SimpleNamespace(id=1, ttl_s=TTL_S, abandon=lambda: None)
+    store = SimpleNamespace(lease=AsyncMock(return_value=lease), renew_lease=renew_lease)
+    monkeypatch.setattr(heartbeat, "now", lambda: clock.seconds)
+    monkeypatch.setattr(heartbeat, "reclaim_run", AsyncMock())
+    keeper = heartbeat.Heartbeat(SimpleNamespace(db=SimpleNamespace(store=store)), TTL_S, reclaim=False)
+    await keeper.grant()
+    keeper.attach()
+    await keeper.keep(SimpleNamespace(id=7))
+    return heartbeat.reclaim_run.await_count
+
+
+async def test_a_run_is_reclaimed_after_an_outage(monkeypatch):
+    assert await lose_lease(monkeypatch, paused_s=0) == 1
+
+
+async def test_a_renewal_that_a_pause_interrupted_is_no_outage(monkeypatch):
+    with pytest.raises(RunLost, match="its lease ended"):
+        await lose_lease(monkeypatch, paused_s=60)
