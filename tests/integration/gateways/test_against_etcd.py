@@ -132,9 +132,6 @@ async def test_users_are_allowed_and_denied_as_by_etcd(tmp_path, monkeypatch, pr
             expected = await theirs.outcome(user, request)
             outcome = await ours.outcome(user, request)
             assert outcome == expected, (number, user, type(request), request)
-            if isinstance(request, pb.AuthDisableRequest):  # a replica that lags would still use the ended logins
-                for channel in channels:
-                    await UsersClient(channel)("", "MemberList", linearizable=True)
             if user != "root":
                 (denied if "permission denied" in str(expected) else allowed)[type(request)] += 1
         kinds = {pb.RangeRequest, pb.PutRequest, pb.DeleteRangeRequest, pb.TxnRequest, pb.WatchRequest}
