@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import math
 import os
 import re
@@ -217,8 +218,10 @@ def _mode(path: Path) -> int:
     """Return a path's mode, or 0 if it is missing. Since Python 3.14, `Path.is_dir` hides all other errors too."""
     try:
         return path.stat().st_mode
-    except (FileNotFoundError, NotADirectoryError):
-        return 0
+    except OSError as error:
+        if error.errno in {errno.ENOENT, errno.ENOTDIR, errno.ELOOP}:
+            return 0
+        raise
 
 
 def _entries(directory: Path, file: str = "meta.yaml") -> Iterator[Path]:

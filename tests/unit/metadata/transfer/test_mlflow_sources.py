@@ -157,6 +157,12 @@ async def test_a_directory_of_another_user_is_reported_and_the_rest_imported(sto
     assert report.added["executions"] == (0 if level == 2 else 3)
 
 
+async def test_a_symbolic_link_to_itself_does_not_damage_its_run(store, tmp_path):
+    root = directory(tmp_path)
+    min(root.rglob("loss")).with_name("loop").symlink_to("loop")
+    assert (await bring(store, str(root))).added["executions"] == 4
+
+
 def test_a_tracking_uri_may_have_escapes_and_options(tmp_path):
     root, literal = tmp_path / "my runs é", tmp_path / "a%20b?c=d"
     root.mkdir()
