@@ -33,6 +33,7 @@ from replica.node.slices import JobInterrupted
 from replica.node.telemetry.lag import describe_keys
 from replica.wire import typed as wire
 
+from .authenticated_write import AuthenticatedWrite
 from .authorizer import Authorizer
 from .barrier import ReadBarrier
 from .direct_put import DirectPut
@@ -220,17 +221,27 @@ class Store:
 
     def write(self, operation: AnyOperation, grant: Grant | None) -> asyncio.Future[Any]:
         """Submit a caller's operation, exactly-once. The future resolves to its result or a `SynodError`."""
-        return self._connected().submit(self.authorizer.on_behalf(grant, operation), REQUEST_TIMEOUT_S)
+        outcome: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+        waiter, operation = self._on_behalf(outcome, operation, grant)
+        self._connected().submit(operation, REQUEST_TIMEOUT_S, waiter)
+        return outcome
 
     def put_for(self, waiter: Waiter, put: Put, grant: Grant | None, *, alone: bool) -> None:
         """Submit a put without a future. ``alone``: no other write is likely to follow. Raises `SynodError`."""
-        operation = put if grant is None else self.authorizer.on_behalf(grant, put)
+        waiter, operation = self._on_behalf(waiter, put, grant)
         if not (alone and self._direct_put.try_propose(waiter, operation)):
             self._submit_for(waiter, operation, alone=alone)
 
     def write_for(self, waiter: Waiter, operation: AnyOperation, grant: Grant | None, *, alone: bool) -> None:
         """Like `put_for` for any write, and always in the session: exactly-once, also across a change of leader."""
-        self._submit_for(waiter, self.authorizer.on_behalf(grant, operation), alone=alone)
+        self._submit_for(*self._on_behalf(waiter, operation, grant), alone=alone)
+
+    def _on_behalf(self, waiter: Waiter, operation: AnyOperation, grant: Grant | None) -> tuple[Waiter, Any]:
+        """Return the waiter and the operation with which a caller's write is submitted."""
+        if grant is None:
+            return waiter, operation
+        write = AuthenticatedWrite(waiter, operation, self.engine.access, self._barrier, self._submit_for)
+        return write, self.authorizer.on_behalf(grant, operation)
 
     def _submit_for(self, waiter: Waiter, operation: AnyOperation, *, alone: bool = False) -> None:
         self._connected().submit_for(waiter, operation, REQUEST_TIMEOUT_S, at_once=alone)

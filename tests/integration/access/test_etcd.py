@@ -100,6 +100,34 @@ async def test_a_replica_that_has_missed_a_change_obeys_it(tmp_path, monkeypatch
             assert (await newcomer.next()).header.revision == revision
 
 
+@pytest.mark.parametrize("enabled_again", [False, True])
+async def test_a_replica_that_has_missed_auth_disable_obeys_it(tmp_path, monkeypatch, enabled_again):
+    monkeypatch.setattr("replica.gateways.store.REQUEST_TIMEOUT_S", 60)
+    monkeypatch.setattr("replica.node.cluster.auth_client.CATCH_UP_TIMEOUT_S", 60)
+    monkeypatch.setattr(housekeeping, "ISOLATED_S", 60)
+    requests = [("Put", KEY), ("Txn", {"success": [{"request_put": KEY}]}), ("LeaseGrant", {"TTL": 600})]
+    async with leader_client(tmp_path, 3) as client:
+        await secure(client)
+        follower = (await client.cluster.followers())[0]
+        async with Channel(f"127.0.0.1:{follower.client_port}") as channel:
+            behind = UsersClient(channel, client.tokens)
+            await behind("ann", "Range", **KEY)
+            await follower.engine.loop.quiesce()
+            try:
+                await client("root", "AuthDisable")
+                if enabled_again:
+                    await client("", "AuthEnable")
+                    await client("", "Authenticate", name="root", password="secret")
+                calls = [behind.stream("ann", name, request_of(name, **fields)) for name, fields in requests]
+                await behind("", "MemberList")  # the calls before it have arrived
+            finally:
+                follower.engine.loop.resume()
+            responses = [await call.next() for call in calls]
+        failures = [response for response in responses if isinstance(response, Status)]
+        versions = [item.version for item in (await client("root", "Range", **KEY)).kvs]
+        assert (failures, versions) == (([Status.UNAUTHENTICATED] * 3, []) if enabled_again else ([], [2]))
+
+
 async def test_a_replica_that_is_cut_off_ends_its_streams(tmp_path, monkeypatch):
     async with leader_client(tmp_path, 3) as client:
         await secure(client)
