@@ -14,6 +14,7 @@ from pathlib import Path
 import msgspec
 
 from tests.last_release.changes import read_changes, redirect_errors
+from tests.support.peers import PEERS_DIRECTORY
 from tests.support.releases import PREVIOUS, extract_commit
 
 HERE = Path(__file__).resolve().parent
@@ -47,8 +48,9 @@ MARKERS = "not heavy and not slow and not peers and not emulator and not docker"
 def build_tree(tree, changes):
     """Fill ``tree`` with the release's files, and with links to this checkout's packages in place of its own."""
     extract_commit(tree, PREVIOUS, ".", *(f":(exclude){package}" for package in PACKAGES))
-    for name in (*PACKAGES, ".peers"):
+    for name in PACKAGES:
         (tree / name).symlink_to(ROOT / name)
+    (tree / ".peers").symlink_to(PEERS_DIRECTORY)
     (tree / "sitecustomize.py").write_text(f"{(HERE / 'redirects.py').read_text()}\ninstall({changes.moved!r})\n")
     (tree / "left_out.json").write_text(json.dumps([test for entry in changes.left_out for test in entry.tests]))
     shutil.copy(HERE / "plugin.py", tree / "last_release_plugin.py")
