@@ -72,9 +72,10 @@ def require_quiet() -> None:
 def describe_platform() -> str:
     """Describe the interpreter and the machine."""
     machine = this_machine()
+    cpu_model = " ".join(word for word in machine.processor.replace("(R)", "").split() if word.lower() != "processor")
     return (
         f"{platform.python_implementation()} {platform.python_version()} ({platform.python_compiler().strip()}), "
-        f"{machine.cores} cores of {machine.processor}, {machine.memory_bytes / 2**30:.0f} GiB, "
+        f"{machine.cores} cores of {cpu_model}, {machine.memory_bytes / 2**30:.0f} GiB, "
         f"{machine.system} {machine.release.partition('-')[0]}"
     )
 
