@@ -78,9 +78,20 @@ async def test_upkeep_is_constant_for_each_write_and_leaves_a_search_nothing_to_
     monkeypatch.setattr(engine, "UPKEEP_INTERVAL_S", 0.005)
     console, work = site.console(), []
     done = console.index.statistics
+    reload_recent, between_reloads = console.index._reload_recent, asyncio.Event()
+
+    async def reload_and_notify(generation):
+        await reload_recent(generation)
+        between_reloads.set()
+
+    monkeypatch.setattr(console.index, "_reload_recent", reload_and_notify)
     for count in (1, 10):
         runs = [await site.add_run(site.ours, "run") for _ in range(count)]
         assert await names(console, site.ours, "metrics.loss < 0") == []
+        # A reload for the new runs that overlapped the write would load at an earlier revision, and not count for it.
+        for _ in range(2):  # the one in progress, and the next
+            between_reloads.clear()
+            await between_reloads.wait()
         before = done.events, done.changes, done.upkeep_loads, done.search_loads
         await site.writer.metadata.log_metrics(runs[0], {"loss": [(1, 2.0)]})
         await until(lambda before=before: done.upkeep_loads > before[2])
