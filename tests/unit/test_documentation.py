@@ -25,7 +25,7 @@ GENERATED = re.compile(r"^(<!-- generate:|::: )", re.MULTILINE)  # `make docs` c
 PREFIXES = {"sudo", "time", "exec", "env"}
 SHELL_OPERATORS = {"|", ";", "&&", "||", "&", ">", ">>", "<", "2>", "2>&1"}
 HOW_TO = sorted((ROOT / "docs/how-to").glob("*.md"))
-WORDS_MAX = {"docs/how-to": 30_000, "docs": 77_000}
+WORDS_MAX = {"docs/how-to": 30_000, "docs": 76_000}
 CELL_WORDS_MAX = 30
 
 
