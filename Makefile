@@ -81,6 +81,10 @@ test test-heavy $(AREAS:%=test-%): $(VENV)/.stamp-dev
 		-m "$(if $(filter test-heavy,$@),heavy,not heavy) and not slow and not peers and not emulator and not docker" \
 		$(TESTS_$(@:test-%=%)) $(PYTEST_ARGS)
 
+.PHONY: install-all
+install-all: $(VENV)/.stamp-all ## install the Python packages of every step of .ci/run at once
+	@touch $(VENV)/.stamp-dev $(VENV)/.stamp-docs $(VENV)/.stamp-peers
+
 .PHONY: peers
 peers: $(VENV)/.stamp-dev $(VENV)/.stamp-peers ## install etcd, Kubernetes, MLflow, PyTorch, an S3 server and a browser into .peers (PEERS_ARGS=--help)
 	@$(BIN)/python scripts/install_peers.py $(PEERS_ARGS)
@@ -225,6 +229,7 @@ EXTRAS_demo := bench,console
 EXTRAS_dev := bench,certs,console,dask,data,detection,etcd,examples,inspection,oidc,optuna,postgresql,tensorboard,traces,test,dev
 EXTRAS_peers := $(EXTRAS_dev),peers
 EXTRAS_docs := $(EXTRAS_dev),docs
+EXTRAS_all := $(EXTRAS_dev),docs,peers
 EXTRAS_mutants := $(EXTRAS_dev),mutation
 
 $(PROTOS_VENV)/.stamp: Makefile
