@@ -81,6 +81,9 @@ test test-heavy $(AREAS:%=test-%): $(VENV)/.stamp-dev
 		-m "$(if $(filter test-heavy,$@),heavy,not heavy) and not slow and not peers and not emulator and not docker" \
 		$(TESTS_$(@:test-%=%)) $(PYTEST_ARGS)
 
+# Modules are compiled when they are first imported, because most never are.
+$(VENV)/.stamp-all: PIP_ARGS := --no-compile
+
 .PHONY: install-all
 install-all: $(VENV)/.stamp-all ## install the Python packages of every step of .ci/run at once
 	@touch $(VENV)/.stamp-dev $(VENV)/.stamp-docs $(VENV)/.stamp-peers
@@ -222,7 +225,7 @@ $(VENV)/.stamp-%: pyproject.toml replica/__init__.py
 		echo "hdrhistogram has no wheel for ARM64 Linux and needs a C compiler; on Debian and Ubuntu: apt install gcc python3-dev" >&2; \
 		exit 1; }
 	@echo "Installing Synod into $(VENV) (the first time this takes a minute or two)"
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --editable ".[$(EXTRAS_$*)]"
+	@$(BIN)/python -m pip install --quiet --disable-pip-version-check $(PIP_ARGS) --editable ".[$(EXTRAS_$*)]"
 	@touch $@
 
 EXTRAS_demo := bench,console

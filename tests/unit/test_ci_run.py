@@ -53,7 +53,7 @@ def finish(process):
 
 
 def test_each_step_runs_once_and_the_tests_have_the_last_line(start_ci):
-    assert finish(start_ci()) == (0, sorted(["install-all", *STEPS]), "ran test-heavy")
+    assert finish(start_ci()) == (0, sorted(["install-all", *STEPS]), "ran test")
 
 
 @pytest.mark.parametrize("step", STEPS)
