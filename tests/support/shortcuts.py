@@ -35,12 +35,17 @@ def take_shortcuts():
     with pytest.MonkeyPatch.context() as patch:
         if os.environ.get("SHORT_SWEEPS") == "1":
             patch.setattr(Connection, "submit_read_for", _submit_read)
-            patch.setattr(asyncio, "new_event_loop", uvloop.new_event_loop)
+            use_uvloop_in_sync_clients(patch)
             patch.setattr(asyncio.events, "new_event_loop", uvloop.new_event_loop)
             patch.setattr(provenance, "_git", lambda *_: None)
             patch.setattr(recovery, "verify_in_child", lambda *_, **__: None)
             patch.setitem(recovery.open_storage.__kwdefaults__, "log_wal_bytes", WAL_BYTES)
         yield
+
+
+def use_uvloop_in_sync_clients(patch):
+    if os.environ.get("SHORT_SWEEPS") == "1":
+        patch.setattr(asyncio, "new_event_loop", uvloop.new_event_loop)
 
 
 def _submit_read(connection, waiter, operation, *arguments, **options):

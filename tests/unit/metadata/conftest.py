@@ -7,19 +7,24 @@ import pytest
 from replica.client import connect
 from replica.metadata import Metadata
 from replica.metadata.check import check
-from tests.support.shortcuts import shortcuts, take_shortcuts
+from tests.support.shortcuts import shortcuts, use_uvloop_in_sync_clients
 
 __all__ = ["shortcuts"]
 
 NUMBERS = itertools.count(1)
 
 
+@pytest.fixture(scope="package", autouse=True)
+def uvloop_for_the_shared_store():
+    """Its first call creates its event loop, and may come from a fixture that precedes the shortcuts."""
+    with pytest.MonkeyPatch.context() as patch:
+        use_uvloop_in_sync_clients(patch)
+        yield
+
+
 @pytest.fixture(scope="package")
 def store():
-    with take_shortcuts():  # for its event loop, which the first call creates
-        connected = connect("memory:")
-        connected.get("key")
-    with connected:
+    with connect("memory:") as connected:
         yield connected
 
 
