@@ -119,6 +119,8 @@ class Load:
         self.recorder = Recorder(Header(model="register"))
         self.acknowledged = 0
         self.stopping = False
+        self.pause_s = 0.0
+        """How long each worker waits before an operation."""
         self._cluster = cluster
         self._rng = random.Random(seed)
         self._values = 0
@@ -139,6 +141,8 @@ class Load:
         first = worker % len(endpoints)
         async with connect_async(",".join(endpoints[first:] + endpoints[:first]), timeout_s=TIMEOUT_S) as store:
             while not self.stopping:
+                if self.pause_s:
+                    await asyncio.sleep(self.pause_s)
                 key = f"k{self._rng.randrange(KEYS)}"
                 choice = self._rng.random()
                 if choice < 0.1 and self.counts:

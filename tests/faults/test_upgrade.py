@@ -51,6 +51,8 @@ RELEASES = {
 
 WORKERS = 4
 ACKNOWLEDGED_BETWEEN = 300
+PAUSE_DURING_A_STAGE_S = 0.05
+"""A stage brings its own clients. Around each restart, the load runs at full speed."""
 
 
 @pytest.fixture
@@ -89,6 +91,11 @@ async def upgrade_under_load(
     load = Load(cluster, 1)
     workers = [asyncio.create_task(load.work(number)) for number in range(WORKERS)]
 
+    async def stage(upgraded: int) -> None:
+        load.pause_s = PAUSE_DURING_A_STAGE_S
+        await at_each_stage(upgraded)
+        load.pause_s = 0.0
+
     async def progress() -> None:
         target = load.acknowledged + ACKNOWLEDGED_BETWEEN
         while load.acknowledged < target:
@@ -97,13 +104,13 @@ async def upgrade_under_load(
             await asyncio.sleep(0.01)
 
     for upgraded, entry in enumerate(cluster.layout.replicas):
+        await stage(upgraded)
         await progress()
-        await at_each_stage(upgraded)
         await asyncio.to_thread(cluster.restart, entry.replica)
         await asyncio.to_thread(cluster.wait_ready)
     await eventually(lambda: levels(cluster) == {SUPPORTED_LEVEL}, "the feature level rises")
     await progress()
-    await at_each_stage(len(cluster.layout.replicas))
+    await stage(len(cluster.layout.replicas))
     load.stopping = True
     await asyncio.gather(*workers)
     await load.end()

@@ -1,6 +1,7 @@
 """Checks the frameworks' features for logging and checkpoints: ``python features.py [PART-OF-A-CHECK'S-NAME ...]``."""
 
 import contextlib
+import gc
 import itertools
 import os
 import pickle
@@ -32,6 +33,7 @@ from synod.transformers import SynodCallback
 QUIET = {"enable_progress_bar": False, "enable_model_summary": False, "log_every_n_steps": 1}
 ROWS = [{"x": torch.ones(2), "labels": 1.0}] * 8
 
+gc.freeze()  # the trainers collect garbage often, and would traverse all imported modules each time
 os.environ["PYTHONPATH"] = os.pathsep.join(sys.path)  # an embedded store verifies its files in a child process
 md = synod.Metadata(synod.connect())
 names = (f"net{number}" for number in itertools.count())

@@ -16,6 +16,7 @@ as a second argument, it is instead one rank of ``torchrun``.
 
 # ruff: noqa: T201
 
+import gc
 import json
 import os
 import signal
@@ -136,6 +137,7 @@ def interfere(plan, step, tracker):
 
 def serve():
     """Fork a job for each plan. Returns only in a rank, which then runs and exits as any program does."""
+    gc.freeze()  # or each rank's collections would copy the pages of all imported modules
     for line in sys.stdin:
         with socket.create_server(("127.0.0.1", 0)) as server:
             port = server.getsockname()[1]

@@ -1,5 +1,6 @@
 """Checks which run each call of a trainer logs to: evaluations, further trainings, checkpoints and failures."""
 
+import gc
 import os
 import pickle
 import signal
@@ -20,6 +21,7 @@ from lightning.pytorch.tuner import Tuner  # noqa: E402
 from synod.lightning import SynodLogger  # noqa: E402
 from synod.transformers import SynodCallback  # noqa: E402
 
+gc.freeze()  # the trainers collect garbage often, and would traverse all imported modules each time
 md = synod.Metadata(synod.connect())
 data = torch.utils.data.DataLoader(torch.randn(8, 2), batch_size=2)
 

@@ -1,5 +1,6 @@
 """One rank of a job that reads a version with each framework. It prints the rows of each epoch, and the warnings."""
 
+import gc
 import json
 import logging
 import sys
@@ -9,6 +10,8 @@ import torch
 import transformers
 
 import synod
+
+gc.freeze()  # the trainers collect garbage often, and would traverse all imported modules each time
 
 
 class Net(lightning.LightningModule):

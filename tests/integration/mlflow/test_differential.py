@@ -145,18 +145,12 @@ class Console:
 
 
 @contextmanager
-def both_servers(directory):
-    """Yield MLflow's server and Synod's, and the console behind the latter."""
-    python = mlflow_python()
+def console_on_a_new_store(directory):
     cluster = Cluster.create(directory / "cluster", replicas=1, base_port=0)
     try:
         cluster.up()
-        with (
-            closing(Console(cluster.endpoints[0], directory)) as console,
-            mlflow_server(python, f"sqlite:///{directory}/mlflow.db", directory) as reference,
-            httpx.Client(base_url=reference.url, timeout=120, trust_env=False) as theirs,
-        ):
-            yield (Server(theirs), Server(console.client)), console
+        with closing(Console(cluster.endpoints[0], directory)) as console:
+            yield console
         with connect(cluster.endpoints[0]) as store:
             assert not store.call(check).faults
     finally:
@@ -165,33 +159,40 @@ def both_servers(directory):
 
 @pytest.fixture(scope="module")
 def servers(tmp_path_factory):
-    with both_servers(tmp_path_factory.mktemp("differential")) as (servers, _):
-        yield servers
+    """MLflow's server and Synod's."""
+    python, directory = mlflow_python(), tmp_path_factory.mktemp("differential")
+    with (
+        console_on_a_new_store(directory) as console,
+        mlflow_server(python, f"sqlite:///{directory}/mlflow.db", directory) as reference,
+        httpx.Client(base_url=reference.url, timeout=120, trust_env=False) as theirs,
+    ):
+        yield Server(theirs), Server(console.client)
 
 
-def test_both_servers_give_the_same_responses(servers):
-    compare_random_calls(servers)
+def test_both_servers_give_the_same_responses_also_with_the_index_killed_deleted_and_lagging(servers, tmp_path):
+    """One console runs undisturbed, and a second one, on its own store, is restarted with a fault nine times."""
+    (reference, undisturbed), faults = servers, cycle(FAULTS)
+    with console_on_a_new_store(tmp_path) as console:
+        consoles = {"undisturbed": undisturbed, "disturbed": Server(console.client)}
+        compare_random_calls(reference, consoles, lambda: console.restart(next(faults)))
 
 
-def test_they_do_so_with_the_index_killed_deleted_and_lagging(tmp_path):
-    faults = cycle(FAULTS)
-    with both_servers(tmp_path) as (servers, console):
-        compare_random_calls(servers, lambda: console.restart(next(faults)))
-
-
-def compare_random_calls(servers, disturb=lambda: None):
+def compare_random_calls(reference, consoles, disturb):
     calls = RandomCalls(SEED)
     differences, outcomes = [], Counter()
     for number in range(CALLS):
         if number and not number % (CALLS // 9):
             disturb()
         call = calls.next()
-        theirs, ours = (each.call(call) for each in servers)
-        if call.creates and all(call.creates in each.ids for each in servers):
+        theirs = reference.call(call)
+        for name, console in consoles.items():
+            ours = console.call(call)
+            if not is_documented(call, theirs, ours) and (difference := first_difference(theirs, ours)):
+                request = str(call.request)[:400]
+                differences.append(f"{number} {name} {call.method} {call.path} {request}\n    {difference}")
+        if call.creates and all(call.creates in each.ids for each in (reference, *consoles.values())):
             calls.known[re.match(r"<([a-z]+)", call.creates)[1]].append(call.creates)
         outcomes["error" if isinstance(theirs, dict) else "content" if any(theirs) else "empty"] += 1
-        if not is_documented(call, theirs, ours) and (difference := first_difference(theirs, ours)):
-            differences.append(f"{number} {call.method} {call.path} {str(call.request)[:400]}\n    {difference}")
     assert not differences, f"{len(differences)} differences:\n" + "\n".join(differences[:60])
     assert min(outcomes[each] for each in ("error", "content", "empty")) > CALLS / 10, outcomes
 
