@@ -77,7 +77,7 @@ def install_from_conda_forge(directory: Path, packages: Sequence[str]) -> None:
 
 def install_from_pypi(directory: Path, packages: Sequence[str]) -> None:
     """Create a virtual environment. Modules are compiled when first imported, because most never are."""
-    run(sys.executable, "-m", "venv", directory)
+    run(sys.executable, "-m", "venv", "--upgrade-deps", directory)  # the bundled pip takes twice as long
     run(directory / "bin/python", "-m", "pip", "install", "--quiet", "--no-compile", *packages)
 
 
