@@ -52,7 +52,7 @@ RELEASES = {
 WORKERS = 4
 ACKNOWLEDGED_BETWEEN = 300
 PAUSE_DURING_A_STAGE_S = 0.05
-"""A stage brings its own clients. Around each restart, the load runs at full speed."""
+"""A stage brings its own clients. Before and during each restart, the load runs at full speed."""
 
 
 @pytest.fixture

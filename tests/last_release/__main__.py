@@ -1,7 +1,7 @@
 """``python -m tests.last_release [PYTEST ARGUMENTS]``: run the last release's tests against this checkout.
 
 Paths are those of the release, such as ``tests/unit/console``. Without one, everything in `SELECTED` runs.
-``--without-repeats`` deselects the tests that `make test` runs unchanged.
+``--without-repeats`` deselects the tests that `make test` has too, except those in `CORE`.
 """
 
 import json
@@ -48,6 +48,9 @@ MARKERS = "not heavy and not slow and not peers and not emulator and not docker"
 
 WITHOUT_REPEATS = "--without-repeats"
 
+CORE = {f"test_{name}.py" for name in ("objects", "assets", "runs", "metrics", "queries", "promotions")}
+"""These modules run even if they are repeats: `make test` runs its copies with shortcuts below the metadata layer."""
+
 
 def build_tree(tree, changes):
     """Fill ``tree`` with the release's files, and with links to this checkout's packages in place of its own."""
@@ -77,10 +80,10 @@ def selected_paths(tree):
 def leave_out_repeats(tree):
     paths = [tree / path for path in selected_paths(tree)]
     modules = [module for path in paths for module in (path.rglob("test_*.py") if path.is_dir() else [path])]
-    repeats = find_repeats(tree, ROOT, [module.relative_to(tree) for module in modules])
+    repeats = find_repeats(tree, ROOT, [module.relative_to(tree) for module in modules if module.name not in CORE])
     left_out = tree / "left_out.json"
     left_out.write_text(json.dumps(json.loads(left_out.read_text()) + repeats))
-    print(f"Deselecting {len(repeats)} test functions that this checkout has unchanged.", flush=True)  # noqa: T201
+    print(f"Deselecting {len(repeats)} test functions that `make test` has too.", flush=True)  # noqa: T201
 
 
 def installed_root():

@@ -1,8 +1,8 @@
-"""Finds the tests of a release that this checkout has too, unchanged, so that `make test` already runs them.
+"""Finds the tests of a release that this checkout has too, so that `make test` already runs them.
 
-A test is a repeat if its definition is the same in both trees, and so is every definition that it reaches: helpers,
-constants, imports and fixtures, also in other test modules. Docstrings and formatting do not count. A test that may
-read a file of its tree, such as a page of the manual, is never a repeat.
+A test is a repeat if its definition is the same in both trees, and so is every definition that it reaches in either:
+helpers, constants, imports, fixtures and hooks, except those in `ACCEPTED`. Docstrings and formatting do not count. A
+test that may read a file of its tree, such as a page of the manual, is never a repeat.
 """
 
 import ast
@@ -12,7 +12,10 @@ from pathlib import PurePosixPath
 from typing import NamedTuple
 
 IMPLICIT = ""
-"""The name of the statements that affect a module's tests without being named: calls and autouse fixtures."""
+"""The name of a module's statements that bind no single name, such as calls."""
+
+ACCEPTED = {"shortcuts", "uvloop_for_the_shared_store", "private_home", "pytest_plugins"}
+"""These apply to every test in their scope, and may differ. They set up the harness, and call no public API."""
 
 DEFINITIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
 IMPORTS = (ast.Import, ast.ImportFrom)
@@ -31,15 +34,16 @@ def find_repeats(release, checkout, modules):
 
     @cache
     def is_unchanged(symbol):
-        before, after = old.dumps(symbol), new.dumps(symbol)
-        is_kept = set(before) <= set(after) if symbol.name == IMPLICIT else before == after
-        return is_kept and not any(map(_may_read_its_tree, old.mentions(symbol)))
+        return old.dumps(symbol) == new.dumps(symbol) and not any(map(_may_read_its_tree, old.mentions(symbol)))
+
+    def is_repeat(test):
+        return all(map(is_unchanged, old.reached_from(test) | new.reached_from(test)))
 
     return [
         f"{module}::{name}"
         for module in map(PurePosixPath, modules)
         for name in old.statements(module)
-        if name.startswith("test_") and all(map(is_unchanged, old.reached_from(Symbol(module, name))))
+        if name.startswith("test_") and is_repeat(Symbol(module, name))
     ]
 
 
@@ -52,16 +56,16 @@ class Tree:
 
     def __init__(self, root):
         self._root = root
-        self.statements, self.mentions, self._imported = map(cache, (self._parse, self._mentions, self._find_imported))
+        self.statements, self.mentions = cache(self._parse), cache(self._mentions)
+        self._imported, self._automatic = cache(self._find_imported), cache(self._find_automatic)
 
     def dumps(self, symbol):
         return [ast.dump(statement) for statement in self.statements(symbol.module).get(symbol.name, ())]
 
     def reached_from(self, test):
         """Return the symbols that a test may use. Any word may name a fixture, in the test's module or a conftest."""
-        directories = test.module.parents[:-2]  # tests/conftest.py only sets up pytest, and calls nothing of Synod
-        fixture_modules = [test.module, *(directory / "conftest.py" for directory in directories)]
-        pending = [test, *(Symbol(module, name) for module in fixture_modules for name in (IMPLICIT, "pytestmark"))]
+        fixture_modules = [test.module, *(directory / "conftest.py" for directory in test.module.parents)]
+        pending = [test, *(symbol for module in fixture_modules for symbol in self._automatic(module))]
         reached = set()
         while pending:
             if (symbol := pending.pop()) in reached:
@@ -71,6 +75,16 @@ class Tree:
             for module in {symbol.module, *fixture_modules}:
                 pending += [Symbol(module, name) for name in self.mentions(symbol) & self.statements(module).keys()]
         return reached
+
+    def _find_automatic(self, module):
+        """Return the symbols of a module that pytest applies to a test that does not name them."""
+        symbols = [Symbol(module, name) for name in self.statements(module).keys() - ACCEPTED]
+        return [symbol for symbol in symbols if any(map(self._is_automatic, [symbol, *self._imported(symbol)]))]
+
+    def _is_automatic(self, symbol):
+        if symbol.name == IMPLICIT or symbol.name.startswith(("pytestmark", "pytest_", "collect_ignore")):
+            return True
+        return any(isinstance(node, ast.keyword) and node.arg == "autouse" for node in self._nodes(symbol))
 
     def _parse(self, module):
         """Return a module's top-level statements by the name that they bind; none if it does not exist."""
@@ -131,9 +145,6 @@ def _bindings(statement):
             yield (alias.asname or alias.name).partition(".")[0], single
     elif isinstance(statement, DEFINITIONS):
         yield statement.name, statement
-        is_hook = statement.name.startswith("pytest_")
-        if is_hook or any("autouse" in ast.dump(decorator) for decorator in statement.decorator_list):
-            yield IMPLICIT, statement
     else:
         match statement:
             case ast.Assign(targets=[ast.Name(name)]) | ast.AnnAssign(target=ast.Name(name)):

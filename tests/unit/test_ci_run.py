@@ -19,7 +19,7 @@ MAKE = """
 import os, signal, sys
 signal.signal(signal.SIGINT, signal.SIG_DFL)
 step = sys.argv[-1]
-print("ran", step)
+print("ran", step, *os.environ.get("PYTEST_ARGS", "").split())
 if step in os.environ.get("HANG", "").split():
     open(f"{step}.started", "w").close()
     signal.pause()
@@ -54,6 +54,11 @@ def finish(process):
 
 def test_each_step_runs_once_and_the_tests_have_the_last_line(start_ci):
     assert finish(start_ci()) == (0, sorted(["install-all", *STEPS]), "ran test")
+
+
+def test_only_the_last_release_runs_without_repeats(start_ci):
+    output, _ = start_ci().communicate()
+    assert re.findall(r"^ran (\S+) --without-repeats", output, re.MULTILINE) == ["test-last-release"]
 
 
 @pytest.mark.parametrize("step", STEPS)

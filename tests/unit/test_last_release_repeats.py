@@ -23,18 +23,26 @@ def unused(): return "unused"
 
 @pytest.mark.usefixtures("named")
 @pytest.mark.parametrize("number", [10])
-def test_it(store, number):
+def test_it(store, outer, number):
     """A test."""
     from tests.support.late import late
     assert connect(renamed(), whole.part(), neighbour(), late(), tests.support.dotted.deep()) == LIMIT
 ''',
     "tests/area/conftest.py": """
+from tests.support.fixtures import imported, shortcuts
 def store(inner): return "store"
 def inner(): return "inner"
 def named(): return "by name"
 def other(): return "other fixture"
 @pytest.fixture(autouse=True)
 def automatic(): return "automatic fixture"
+""",
+    "tests/conftest.py": "@pytest.fixture(autouse=True)\ndef everywhere(): return 'at the root'\ndef outer(): pass",
+    "tests/support/fixtures.py": """
+@pytest.fixture(autouse=True)
+def imported(): return 'from elsewhere'
+@pytest.fixture(autouse=True)
+def shortcuts(): return 'accepted'
 """,
     "tests/area/sibling.py": "def neighbour(): return 'next door'",
     "tests/support/helpers.py": "def helper(): return step()\ndef step(): return helper, 'a step'\nSPARE = 'spare'",
@@ -68,6 +76,7 @@ def repeats_after(directory, old, new):
         ('"unused"', "0"),
         ("'spare'", "0"),
         ('"other fixture"', "0"),
+        ("'accepted'", "0"),
     ],
 )
 def test_a_change_that_a_test_does_not_reach_leaves_it_a_repeat(tmp_path, old, new):
@@ -83,6 +92,13 @@ def test_a_change_that_a_test_does_not_reach_leaves_it_a_repeat(tmp_path, old, n
         ("LIMIT = 1", "LIMIT = 2"),
         ("LIMIT = 1", "LIMIT = 1\nLIMIT = 2"),
         ("LIMIT = 1", "LIMIT = 1\npytestmark = pytest.mark.slow"),
+        ("LIMIT = 1", "LIMIT = 1\npytest.importorskip('torch')"),
+        ("LIMIT = 1", "LIMIT = 1\n@pytest.fixture(autouse=True)\ndef added(): pass"),
+        ("LIMIT = 1", "LIMIT = 1\ndef outer(): return 'it hides the other'"),
+        ("def other()", "collect_ignore = ['test_one.py']\ndef other()"),
+        ("def other()", "def pytest_collection_modifyitems()"),
+        ("'from elsewhere'", "0"),
+        ("'at the root'", "0"),
         ('"first"', "0"),
         ("from synod import", "from replica import"),
         *((text, "0") for text in ('"store"', '"inner"', '"by name"', '"automatic fixture"')),
