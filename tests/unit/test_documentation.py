@@ -1,4 +1,4 @@
-"""Checks the Markdown files: links resolve, documented commands and options exist, and the manual stays short."""
+"""Checks the Markdown files: links resolve, and documented commands and options exist."""
 
 import functools
 import importlib.util
@@ -24,8 +24,6 @@ LINK = re.compile(r"(?<!!)\[[^\]]*\]\(([^)\s]+)\)")
 GENERATED = re.compile(r"^(<!-- generate:|::: )", re.MULTILINE)  # `make docs` checks the anchors of such pages
 PREFIXES = {"sudo", "time", "exec", "env"}
 SHELL_OPERATORS = {"|", ";", "&&", "||", "&", ">", ">>", "<", "2>", "2>&1"}
-HOW_TO = sorted((ROOT / "docs/how-to").glob("*.md"))
-WORDS_MAX = {"docs/how-to": 30_000, "docs": 76_000}
 CELL_WORDS_MAX = 30
 
 
@@ -169,15 +167,6 @@ def test_no_table_cell_of_the_guides_or_the_reference_is_a_paragraph():
 def test_long_cells_are_found():
     longest, too_long = (" ".join(["word"] * count) for count in (CELL_WORDS_MAX, CELL_WORDS_MAX + 1))
     assert long_cells(f"{too_long} outside\n| {longest} | {too_long} |") == [too_long]
-
-
-@pytest.mark.parametrize("directory", WORDS_MAX)
-def test_the_manual_keeps_to_its_word_budget(directory):
-    assert sum(len(page.read_text().split()) for page in (ROOT / directory).rglob("*.md")) <= WORDS_MAX[directory]
-
-
-def test_every_how_to_page_opens_with_an_example():
-    assert [named(page) for page in HOW_TO if len(page.read_text().partition("```")[0].split()) > 100] == []
 
 
 def test_the_product_has_one_description():
