@@ -15,7 +15,14 @@ from replica.client import PermissionDenied, Unsupported, connect
 from replica.client.auth import SignIns
 from replica.kv.features import SUPPORTED_LEVEL
 from replica.storage.data_directory import COMPATIBLE_FORMAT, FORMAT_VERSION
-from tests.support.releases import LAST_AT_LEVEL_2, LAST_AT_LEVEL_3, PREVIOUS, released_sources, run_cli, using_release
+from tests.support.releases import (
+    LAST_AT_LEVEL_2,
+    LAST_AT_LEVEL_3,
+    LAST_AT_LEVEL_4,
+    released_sources,
+    run_cli,
+    using_release,
+)
 
 from .test_kill import digests_at_one_position
 from .test_kill_keyed import Load
@@ -211,7 +218,7 @@ def test_a_hold_at_level_3_keeps_authorizing_writes_and_refuses_what_0_4_0_lacks
 
 @pytest.mark.peers
 def test_replicas_of_0_5_0_keep_the_same_users_and_tokens_until_level_5(tmp_path, monkeypatch):
-    sources = released_sources(tmp_path / "sources", PREVIOUS)
+    sources = released_sources(tmp_path / "sources", LAST_AT_LEVEL_4)
     run_cli(sources, "cluster", "up", "--folder", tmp_path / "cluster", "--protocol", "raft", "--base-port", "0")
     cluster = Cluster.open(tmp_path / "cluster")
     endpoints = ",".join(cluster.endpoints)
@@ -311,4 +318,4 @@ async def test_the_last_release_understands_shared_votes_and_longer_read_replies
             operator.upgrade(replica)
 
     (tmp_path / "sources").mkdir()
-    await run_under_load(tmp_path / "cluster", released_sources(tmp_path / "sources", PREVIOUS), protocol, steps)
+    await run_under_load(tmp_path / "cluster", released_sources(tmp_path / "sources", LAST_AT_LEVEL_4), protocol, steps)

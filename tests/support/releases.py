@@ -31,10 +31,15 @@ LAST_AT_LEVEL_2: Final = "a0e55ba456eed0b0a9eea3bd6e2f1b9852d1acba"
 LAST_AT_LEVEL_3: Final = "9af8f9bcb88eef5aad69173659199b89d411dff3"
 """Release 0.4.0, to which a replica can be downgraded until the feature level rises to 4."""
 
-PREVIOUS: Final = "8570bdd7767cb8770d9dd9ac84b5e2a03e82bee5"  # 0.5.0
+LAST_AT_LEVEL_4: Final = "8570bdd7767cb8770d9dd9ac84b5e2a03e82bee5"
+"""Release 0.5.0, to which a replica can be downgraded until the feature level rises to 5."""
+
+PREVIOUS: Final = "e8d58da24aafb97723f9d45495e45eb8da8475fb"  # 0.6.0
 """The previous release. `make test-last-release` runs its tests against the current code."""
 
-with_each_older_client: Final = pytest.mark.parametrize("release", [LAST_AT_LEVEL_3, PREVIOUS], ids=["0.4.0", "0.5.0"])
+with_each_older_client: Final = pytest.mark.parametrize(
+    "release", [LAST_AT_LEVEL_3, LAST_AT_LEVEL_4, PREVIOUS], ids=["0.4.0", "0.5.0", "0.6.0"]
+)
 """Runs a test for each release whose clients can share a metadata store with the current ones."""
 
 CACHE_VARIABLE: Final = "TEST_RELEASE_BYTECODE"
