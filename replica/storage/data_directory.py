@@ -31,6 +31,7 @@ is finalized (`replica.storage.upgrade`). The version never falls.
     7       the replica has advertised level 3, so its log, state and snapshots may hold whatever that level adds
     8       likewise for level 4
     9       likewise for level 5
+    10      likewise for level 6
 """
 
 from __future__ import annotations
@@ -61,7 +62,7 @@ from .errors import (
     WrongReplica,
 )
 
-FORMAT_VERSION: Final = 9
+FORMAT_VERSION: Final = 10
 """The version of the layout and of every file format in it. A directory with a later version is rejected."""
 
 COMPATIBLE_FORMAT: Final = 6

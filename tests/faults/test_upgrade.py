@@ -31,6 +31,7 @@ from tests.support.nodes import RawSession, RequestRejected, eventually
 from tests.support.releases import (
     LAST_AT_LEVEL_2,
     LAST_AT_LEVEL_3,
+    LAST_AT_LEVEL_4,
     PREVIOUS,
     RELEASED,
     environment_of,
@@ -45,7 +46,8 @@ RELEASES = {
     "first": (RELEASED, 1),
     "0.3.0": (LAST_AT_LEVEL_2, COMPATIBLE_FORMAT),
     "0.4.0": (LAST_AT_LEVEL_3, 7),
-    "previous": (PREVIOUS, 8),
+    "0.5.0": (LAST_AT_LEVEL_4, 8),
+    "previous": (PREVIOUS, 9),
 }
 """The commit and the data format of each."""
 
@@ -53,6 +55,11 @@ WORKERS = 4
 ACKNOWLEDGED_BETWEEN = 300
 PAUSE_DURING_A_STAGE_S = 0.05
 """A stage brings its own clients. Before and during each restart, the load runs at full speed."""
+
+
+def marks_of(release: str, protocol: str) -> list[pytest.MarkDecorator]:
+    """Every change is tested under one protocol. `test_downgrade` has a mixed cluster with 0.5.0 for every change."""
+    return [pytest.mark.peers] if protocol == "multipaxos" and release != "0.5.0" else []
 
 
 @pytest.fixture
@@ -127,7 +134,7 @@ def assert_linearizable(load: Load) -> None:
 @pytest.mark.parametrize(
     ("release", "protocol"),
     [
-        pytest.param(release, protocol, marks=[pytest.mark.peers] if protocol == "multipaxos" else [])
+        pytest.param(release, protocol, marks=marks_of(release, protocol))
         for release in RELEASES
         for protocol in ("multipaxos", "raft", "fpaxos", "epaxos")
     ],
@@ -218,8 +225,14 @@ async def write_metadata(cluster: Cluster, sources: Path | None, writer: int) ->
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", ["0.3.0", "0.4.0", "previous"])
-@pytest.mark.parametrize("protocol", [pytest.param("multipaxos", marks=pytest.mark.peers), "raft"])
+@pytest.mark.parametrize(
+    ("release", "protocol"),
+    [
+        pytest.param(release, protocol, marks=marks_of(release, protocol))
+        for release in ("0.3.0", "0.4.0", "0.5.0", "previous")
+        for protocol in ("multipaxos", "raft")
+    ],
+)
 @pytest.mark.timeout(600)
 def test_follower_reads_and_metadata_clients_of_both_releases_work_at_every_stage(
     cluster: Cluster, sources: Path, release: str

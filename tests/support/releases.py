@@ -34,6 +34,9 @@ LAST_AT_LEVEL_3: Final = "9af8f9bcb88eef5aad69173659199b89d411dff3"
 LAST_AT_LEVEL_4: Final = "8570bdd7767cb8770d9dd9ac84b5e2a03e82bee5"
 """Release 0.5.0, to which a replica can be downgraded until the feature level rises to 5."""
 
+LAST_AT_LEVEL_5: Final = "e8d58da24aafb97723f9d45495e45eb8da8475fb"
+"""Release 0.6.0, to which a replica can be downgraded until the feature level rises to 6."""
+
 PREVIOUS: Final = "e8d58da24aafb97723f9d45495e45eb8da8475fb"  # 0.6.0
 """The previous release. `make test-last-release` runs its tests against the current code."""
 

@@ -11,7 +11,7 @@ from replica.storage.data_directory import COMPATIBLE_FORMAT, FORMAT_VERSION
 from tests.formats import __file__ as formats
 from tests.formats.__main__ import COUNTED, KEYS, LONG_KEY
 
-ARCHIVES = sorted(Path(formats).parent.glob("*.tar.xz"))
+ARCHIVES = sorted(Path(formats).parent.glob("*.tar.xz"), key=lambda path: int(path.name.partition(".")[0]))
 
 
 def test_there_is_an_archive_of_each_format():
