@@ -6,12 +6,13 @@ the rectangle nor the size of the text can be told from the sizes that a file de
 
 from __future__ import annotations
 
+import inspect
 import io
 import json
 import subprocess
 import sys
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
 
 MEMORY_MAX: Final = 1 << 30
 SECONDS_MAX: Final = 120
@@ -30,6 +31,14 @@ def measure_sheet(content: bytes, name: str | None) -> int:
         return sys.maxsize
 
 
+def load_sheet(book: Any, name: str) -> Any:
+    """Return a sheet of a ``CalamineWorkbook``, without its merged ranges where the library lets the caller choose."""
+    # Recent versions of python-calamine warn unless they get this argument, and earlier ones reject it.
+    if "load_merged_cells" in inspect.signature(book.get_sheet_by_name).parameters:
+        return book.get_sheet_by_name(name, load_merged_cells=False)
+    return book.get_sheet_by_name(name)
+
+
 def _measure(content: bytes, name: str | None) -> int:
     from python_calamine import CalamineError, CalamineWorkbook
 
@@ -42,7 +51,7 @@ def _measure(content: bytes, name: str | None) -> int:
     with suppress(CalamineError):  # the caller gets the same error, and reports it
         book = CalamineWorkbook.from_filelike(io.BytesIO(content))
         for each in book.sheet_names if name is None else [name]:
-            for row in book.get_sheet_by_name(each).to_python():
+            for row in load_sheet(book, each).to_python():
                 size += CELL_BYTES * len(row) + sum(len(cell) for cell in row if isinstance(cell, str))
     return size
 

@@ -16,7 +16,7 @@ from replica.datasets.content.delimited.headers import MISSING, fill_names, find
 from replica.datasets.content.errors import NotATable
 from replica.datasets.content.formats import TableFile
 from replica.datasets.content.options import ReadOptions, Warn
-from replica.datasets.content.sheet_size import measure_sheet
+from replica.datasets.content.sheet_size import load_sheet, measure_sheet
 from replica.datasets.non_data_rows import describe_non_data_row
 from replica.extras import extra
 
@@ -42,13 +42,13 @@ class Sheet:
         try:
             book = CalamineWorkbook.from_filelike(content)
             if name is None:
-                used = [each for each in book.sheet_names if book.get_sheet_by_name(each).end is not None]
+                used = [each for each in book.sheet_names if load_sheet(book, each).end is not None]
                 name = next(iter(used or book.sheet_names), "")
                 if len(used) > 1:
                     warn(f"only the sheet {name!r} was read, of {', '.join(used)}: set sheet to confirm or change that")
             if name not in book.sheet_names:
                 raise NotATable(f"{file.name} has no sheet {name!r}; it has {', '.join(book.sheet_names)}")
-            sheet = book.get_sheet_by_name(name)
+            sheet = load_sheet(book, name)
             self._values: list[list[Any]] = sheet.to_python()
         except CalamineError as error:
             raise NotATable(f"{file.name} cannot be read as a workbook: {error}") from None
