@@ -15,12 +15,6 @@ from tests.support.releases import PREVIOUS, released_sources
 
 ABSENT = "(absent)"
 
-POLICY_BYTES = 48
-"""The condition on the policy of protected aliases, in a transaction that moves an alias or purges a version."""
-
-PURGE_BYTES = 70
-"""The one excess over 0.5.0: the history of a version that ``keep=`` purges repeats its position, step and metrics."""
-
 
 def run_under_both(tmp_path, module):
     """Return the results of a module of this package under the last release, and under the current code."""
@@ -71,8 +65,5 @@ def test_an_unexplained_difference_and_an_unused_reason_are_noticed():
 def test_logging_takes_no_more_rounds_or_bytes_than_in_the_last_release(tmp_path):
     old, new = run_under_both(tmp_path, "costs")
     assert all(cost["rounds"] and cost["bytes"] for costs in new.values() for cost in costs.values())
-    old["model"]["resumed"]["bytes"] += PURGE_BYTES + POLICY_BYTES
-    for cost in old["model"].values():
-        cost["bytes"] += POLICY_BYTES
     grown = [f"{path}: {now} exceeds {limit}" for path, limit, now in differences(old, new) if now > limit]
     assert not grown, "\n".join(grown)
