@@ -13,6 +13,11 @@ PYTHON ?= $(shell for python in python3 python3.14 python3.13 python3.12 python3
 VENV ?= .venv
 BIN := $(VENV)/bin
 PYTEST_ARGS ?=
+# The tested versions of all dependencies. `make CONSTRAINTS= VENV=.venv-newest test` installs the newest instead.
+CONSTRAINTS ?= constraints.txt
+# Variables, not options: only they also reach the environment in which an older pip builds the package.
+PIP_INSTALL = PIP_CONSTRAINT="$(CONSTRAINTS)" PIP_BUILD_CONSTRAINT="$(CONSTRAINTS)" \
+	$(BIN)/python -m pip install --quiet --disable-pip-version-check
 # More than there are cores, up to four: many tests wait for replicas.
 WORKERS ?= $(shell "$(PYTHON)" -c 'import os; print(min(4, (os.cpu_count() or 1) + 2))')
 # Protocols, driver, state machine, node, metadata, formats and public names, without their long randomized tests.
@@ -120,6 +125,10 @@ lowest: ## the tests of node, client, RPC and storage with the lowest releases t
 		tests/unit/node tests/unit/client tests/unit/rpc tests/unit/storage tests/integration/node/test_process.py \
 		tests/integration/node/test_metrics.py $(PYTEST_ARGS)
 
+.PHONY: constraints
+constraints: $(VENV)/.stamp-constraints ## move the tested versions of all dependencies to the newest; then run .ci/run
+	@$(BIN)/python scripts/constraints.py
+
 .PHONY: check
 check: $(VENV)/.stamp-dev ## format, lint, types, import rules, generated code, standard terms, complexity
 	$(BIN)/ruff format --check .
@@ -219,13 +228,13 @@ define environment
 endef
 
 # replica/__init__.py has the version.
-$(VENV)/.stamp-%: pyproject.toml replica/__init__.py
+$(VENV)/.stamp-%: pyproject.toml replica/__init__.py $(CONSTRAINTS)
 	$(call environment,$(VENV),$(PYTHON))
 	@[ "$$(uname -sm)" != "Linux aarch64" ] || command -v cc >/dev/null || { \
 		echo "hdrhistogram has no wheel for ARM64 Linux and needs a C compiler; on Debian and Ubuntu: apt install gcc python3-dev" >&2; \
 		exit 1; }
 	@echo "Installing Synod into $(VENV) (the first time this takes a minute or two)"
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check $(PIP_ARGS) --editable ".[$(EXTRAS_$*)]"
+	@$(PIP_INSTALL) $(PIP_ARGS) --editable ".[$(EXTRAS_$*)]"
 	@touch $@
 
 EXTRAS_demo := bench,console
@@ -233,6 +242,7 @@ EXTRAS_dev := bench,certs,console,dask,data,detection,etcd,examples,inspection,o
 EXTRAS_peers := $(EXTRAS_dev),peers
 EXTRAS_docs := $(EXTRAS_dev),docs
 EXTRAS_all := $(EXTRAS_dev),docs,peers
+EXTRAS_constraints := constraints
 EXTRAS_mutants := $(EXTRAS_dev),mutation
 
 $(PROTOS_VENV)/.stamp: Makefile

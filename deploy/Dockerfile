@@ -3,8 +3,9 @@
 #
 #     docker build -f deploy/Dockerfile -t synod:local .
 #
-# If deploy/wheels exists, dependencies and the build backend come from there and no package index is used. BASE is any
-# image with Python 3.11 or later and pip. Dependencies have layers of their own, which a change to the source keeps.
+# Dependencies and the build backend have the versions of constraints.txt. If deploy/wheels exists, they come from there
+# instead, in the versions that it holds, and no package index is used. BASE is any image with Python 3.11 or later and
+# pip. Dependencies have layers of their own, which a change to the source keeps.
 ARG BASE=python:3.14-slim-bookworm
 
 # Only the requirements of pyproject.toml, so that other edits to it do not install them again.
@@ -20,10 +21,12 @@ print(*toml['build-system']['requires'], sep='\n', file=open('/requirements/buil
 FROM ${BASE} AS dependencies
 ENV PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_NO_CACHE_DIR=1 PIP_ROOT_USER_ACTION=ignore
 COPY --from=requirements /requirements /requirements
+COPY constraints.txt /requirements/
 # The pattern may match nothing; COPY needs one source that exists.
 COPY LICENSE deploy/wheel[s] /wheels/
 # A dependency without a wheel, such as hdrhistogram on ARM64, is compiled. The compiler stays in this stage.
-RUN if ls /wheels/*.whl >/dev/null 2>&1; then export PIP_NO_INDEX=1 PIP_FIND_LINKS=/wheels; fi \
+RUN if ls /wheels/*.whl >/dev/null 2>&1; then export PIP_NO_INDEX=1 PIP_FIND_LINKS=/wheels; \
+    else export PIP_CONSTRAINT=/requirements/constraints.txt PIP_BUILD_CONSTRAINT=/requirements/constraints.txt; fi \
     && python3 -m venv --without-pip /opt/synod \
     && pip_install() { python3 -m pip --python /opt/synod/bin/python install "$@"; } \
     && if ! pip_install --only-binary :all: --requirement /requirements/run; then \

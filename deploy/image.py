@@ -26,7 +26,7 @@ EXTRAS: Final = "certs,console,data,etcd,load,oidc,postgresql,s3,traces"
 """The extras in the image: the default of the Dockerfile's argument of this name."""
 
 PACKAGES: Final = ("synod", "replica", "bench", "deploy")
-SOURCES: Final = ("pyproject.toml", "README.md", "LICENSE", "protos", *PACKAGES)
+SOURCES: Final = ("pyproject.toml", "constraints.txt", "README.md", "LICENSE", "protos", *PACKAGES)
 """What the image is built from, as in .dockerignore."""
 
 IGNORED: Final = ("__pycache__", "wheels", "*.backup", "*.tar", "certs", ".env")
@@ -100,7 +100,8 @@ def _pyproject(distribution: metadata.Distribution) -> dict[str, Any]:
     groups: dict[str, dict[str, str]] = {}
     for entry in distribution.entry_points:
         groups.setdefault(entry.group, {})[entry.name] = entry.value
-    wheel = {"packages": PACKAGES, "shared-data": {"protos": "share/synod/protos"}}
+    shared_data = {name: f"share/synod/{name}" for name in ("protos", "constraints.txt")}
+    wheel = {"packages": PACKAGES, "shared-data": shared_data}
     return {
         "build-system": {"requires": ["hatchling>=1.27"], "build-backend": "hatchling.build"},
         "project": {

@@ -24,6 +24,9 @@ from pathlib import Path
 
 PEERS_DIRECTORY = Path(__file__).resolve().parents[1] / ".peers"
 
+CONSTRAINTS_DIRECTORY = Path(__file__).resolve().with_name("peer-constraints")
+"""``NAME.txt`` has the tested versions of what that peer needs from PyPI. `make constraints` writes these files."""
+
 ETCD_PROGRAMS = ("etcd", "etcdctl", "etcdutl")
 ETCD_SUITES = {"debian": ("trixie", "sid"), "ubuntu": ("resolute", "devel")}
 """The release of each distribution that has the pinned etcd, and the one with its latest. conda-forge has only 3.4."""
@@ -229,8 +232,13 @@ def install(name: str, peer: Peer, root: Path, *, latest: bool = False) -> None:
     packages = [package.replace("==", ">=") if latest else package for package in peer.packages]
     directory = root / name
     stamp, description = directory / ".installed", " ".join(packages)
+    constraints = CONSTRAINTS_DIRECTORY / f"{name}.txt"
+    pinned = description
+    if not latest and constraints.exists():
+        packages.append(f"--constraint={constraints}")
+        pinned += f"\n{constraints.read_text()}"
     intact = all((root / "bin" / program).exists() for program in peer.programs)
-    if not latest and intact and stamp.exists() and stamp.read_text() == description:
+    if not latest and intact and stamp.exists() and stamp.read_text() == pinned:
         return
     print(f"Installing {description} into {directory}", flush=True)
     shutil.rmtree(directory, ignore_errors=True)
@@ -240,7 +248,7 @@ def install(name: str, peer: Peer, root: Path, *, latest: bool = False) -> None:
         if not (directory / "bin" / program).exists():
             raise InstallError(f"{program} is not in {description}")
         link(root, program, Path("..", name, "bin", program))
-    stamp.write_text(description)
+    stamp.write_text(pinned)
 
 
 def main() -> int:

@@ -16,7 +16,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [containers, power-cuts, seeds, zoo, model, model-copies, laws, slow-faults, slow-integration, slow-other, latest-peers, last-release, old-sqlite, lowest]
+        part: [containers, power-cuts, seeds, zoo, model, model-copies, laws, slow-faults, slow-integration, slow-other, latest-peers, last-release, old-sqlite, lowest, newest]
     steps:
       - uses: actions/checkout@v5
         with:

@@ -12,7 +12,7 @@ runs:
         python-version: ${{ inputs.python }}
         cache: pip
         cache-dependency-path: |
-          pyproject.toml
+          constraints.txt
           scripts/install_peers.py
     - run: make .venv/.stamp-dev
       shell: bash
