@@ -48,7 +48,7 @@ def back_up_all(
     from replica.backup.complete.snapshots import CompleteBackups
     from replica.backup.online import record_backup
     from replica.metadata.storage.addresses import process_root
-    from replica.metadata.tracking.progress import progress_bar
+    from replica.metadata.tracking.artifacts.progress import progress_bar
 
     with _backup_errors(as_json=as_json), process_root(artifacts), ExitStack() as stack:
         backups, store = CompleteBackups(destination), None
@@ -152,7 +152,7 @@ def put_files_back(source: str, snapshot: str | None, artifacts: str | None, *, 
     from replica.backup.complete.files import restore_files
     from replica.backup.complete.snapshots import CompleteBackups
     from replica.metadata.maintenance import to_root
-    from replica.metadata.tracking.progress import progress_bar
+    from replica.metadata.tracking.artifacts.progress import progress_bar
 
     with _backup_errors(), progress_bar("restoring") as progress:
         backups, root = CompleteBackups(source), to_root(artifacts) if artifacts else None
@@ -176,7 +176,7 @@ def put_files_back(source: str, snapshot: str | None, artifacts: str | None, *, 
 def rehearse(source: str | Path, snapshot: str | None) -> None:
     """Rehearse the restore of a backup file, a complete backup, or the backup of one metadata store."""
     from replica.backup.complete import rehearsal
-    from replica.metadata.tracking.progress import progress_bar
+    from replica.metadata.tracking.artifacts.progress import progress_bar
 
     with _backup_errors(), progress_bar("verifying") as progress:
         if isinstance(source, Path):

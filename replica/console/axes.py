@@ -11,7 +11,7 @@ from replica.console.columns import PROVENANCE_FIELDS, UNLISTED_FIELDS, Column, 
 from replica.console.groups import is_finite_number, value_key
 from replica.console.hyperparameters import is_counter, is_output_name
 from replica.console.rendering import format_value
-from replica.metadata.lifecycle.version_metrics import rank_metrics
+from replica.metadata.attempts.version_metrics import rank_metrics
 from replica.metadata.model import AnyObject
 from replica.metadata.query.plan import RelatedData
 

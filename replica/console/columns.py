@@ -12,7 +12,7 @@ import msgspec
 
 from replica.console.hyperparameters import is_counter, is_output_name
 from replica.metadata import FilterError
-from replica.metadata.lifecycle.key_lookup import KEY_TAG
+from replica.metadata.lifecycle.records import KEY_TAG
 from replica.metadata.model import (
     AUTHOR_PROPERTY,
     DESCRIPTION_TAG,

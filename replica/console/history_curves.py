@@ -15,10 +15,10 @@ import msgspec
 from replica.console.curves import Curve, draw_curve
 from replica.console.x_metric import values_at
 from replica.metadata import Point
+from replica.metadata.attempts.history import RunHistory, attribute
+from replica.metadata.attempts.selections import PointSelection, select_attempt, select_shared
 from replica.metadata.backend import Backend
 from replica.metadata.batching import batched
-from replica.metadata.lifecycle.history import RunHistory, attribute
-from replica.metadata.lifecycle.selections import PointSelection, select_attempt, select_shared
 from replica.metadata.metrics.archive import Entry, EntryPool
 from replica.metadata.metrics.columns import COLUMN_POINTS, by_step, decode_column
 from replica.metadata.metrics.envelopes import BUCKET_POINTS_MIN, Bucket, to_buckets

@@ -8,8 +8,8 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 from replica.metadata import AsyncMetadata, Execution, ForkSource, TypeDef
-from replica.metadata.lifecycle.attempt_records import StoredAttempt, read_attempts, with_creator
-from replica.metadata.lifecycle.forks import SOURCE_TAG
+from replica.metadata.attempts.forks import SOURCE_TAG
+from replica.metadata.attempts.records import StoredAttempt, read_attempts, with_creator
 
 
 class RunRelatives(msgspec.Struct, frozen=True):

@@ -13,19 +13,19 @@ from typing import Any, Final
 
 from replica.client import AsyncStore, Store
 from replica.metadata import Metadata, SyncRun
+from replica.metadata.attempts.key_lookup import find_run
+from replica.metadata.attempts.resume import read_fence
+from replica.metadata.attempts.starter import bind_run, describe_run
 from replica.metadata.fluent import _artifact_location, _is_offline, _own_options, _with_connection
-from replica.metadata.lifecycle.attempts import bind_run, describe_run
-from replica.metadata.lifecycle.key_lookup import find_run
 from replica.metadata.lifecycle.records import Header
-from replica.metadata.lifecycle.resume import read_fence
 from replica.metadata.model import Execution, is_deleted
 from replica.metadata.storage.database import PREFIX
-from replica.metadata.tracking.flusher import OUTAGE
 from replica.metadata.tracking.links import find_console
+from replica.metadata.tracking.processes.worker import Participant, RunHandle
 from replica.metadata.tracking.recorder import validate_params
 from replica.metadata.tracking.run import Run, run_config
 from replica.metadata.tracking.starter import RunSpec
-from replica.metadata.tracking.worker import Participant, RunHandle
+from replica.metadata.tracking.upload.flusher import OUTAGE
 
 PARAMETER_PREFIX: Final = "evaluation."
 

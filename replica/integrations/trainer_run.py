@@ -20,18 +20,18 @@ from replica.integrations.evaluation import Evaluation, join_evaluation
 from replica.integrations.folds import FoldCounter
 from replica.integrations.worker_reports import WorkerReport
 from replica.metadata import InvalidValue, RunLost, SyncRun, WrongState
+from replica.metadata.attempts.forks import SOURCE_TAG, STEP_TAG
+from replica.metadata.attempts.key_lookup import external_id_for
 from replica.metadata.fluent import _describe_fork, start_run
-from replica.metadata.lifecycle.forks import SOURCE_TAG, STEP_TAG
-from replica.metadata.lifecycle.key_lookup import KEY_TAG, external_id_for
-from replica.metadata.lifecycle.records import End, Fork
+from replica.metadata.lifecycle.records import KEY_TAG, End, Fork
 from replica.metadata.model import CANCELED, FAILED
 from replica.metadata.objects.params import PARAMS_MAX, flatten
 from replica.metadata.space.deleter import validate_retention
-from replica.metadata.tracking.failures import Failure, is_pruned
-from replica.metadata.tracking.files import validate_artifact_name
-from replica.metadata.tracking.launch import validate_label
+from replica.metadata.tracking.artifacts.files import validate_artifact_name
 from replica.metadata.tracking.manager import TTL_S
-from replica.metadata.tracking.owner import Owner
+from replica.metadata.tracking.processes.failures import Failure, is_pruned
+from replica.metadata.tracking.processes.launch import validate_label
+from replica.metadata.tracking.processes.owner import Owner
 from replica.metadata.tracking.recorder import Replay, validate_params
 from replica.metadata.tracking.settings import logger
 

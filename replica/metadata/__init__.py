@@ -66,7 +66,7 @@ from replica.metadata.space.reports import Deletion, Usage
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.sync import Metadata, PromotionStream, SyncChanges, SyncLoad
 from replica.metadata.sync_run import SyncRun
-from replica.metadata.tracking.media import Histogram, Image, Table
+from replica.metadata.tracking.artifacts.media import Histogram, Image, Table
 from replica.metadata.tracking.run import Run
 
 __all__ = [

@@ -15,10 +15,10 @@ from replica.client.options import OptionFields, Options, make_options
 from replica.client.port import scheme_of
 from replica.metadata.arguments import as_text, path_to_text, run_id_of
 from replica.metadata.assets.promotions import PROMOTIONS_MAX
+from replica.metadata.attempts.key_lookup import external_id_for
 from replica.metadata.backend import Backend
 from replica.metadata.errors import InvalidValue, RunLost
-from replica.metadata.lifecycle.key_lookup import KEY_TAG, external_id_for
-from replica.metadata.lifecycle.records import Attempt, Begin, Fork
+from replica.metadata.lifecycle.records import KEY_TAG, Attempt, Begin, Fork
 from replica.metadata.logged_run import Connection, LoggedRun, read_logs
 from replica.metadata.metrics.points import validate_step
 from replica.metadata.model import RUN_TYPE, Artifact, Execution, Promotion, Ref, now_ms
@@ -28,22 +28,22 @@ from replica.metadata.run_names import find_files
 from replica.metadata.storage.database import PREFIX, select_prefix
 from replica.metadata.sync import Metadata, PromotionStream, SyncChanges
 from replica.metadata.sync_run import SyncRun
-from replica.metadata.tracking.cells import CELLS
+from replica.metadata.tracking.artifacts.files import fetch_files
+from replica.metadata.tracking.capture.provenance import provenance
+from replica.metadata.tracking.capture.system_metrics import SystemMonitor
 from replica.metadata.tracking.connections import CONNECTIONS
-from replica.metadata.tracking.files import fetch_files
-from replica.metadata.tracking.launch import detect_launch, validate_label
 from replica.metadata.tracking.links import announce
 from replica.metadata.tracking.manager import TTL_S
-from replica.metadata.tracking.provenance import provenance
-from replica.metadata.tracking.ranks import RANK_TAG
+from replica.metadata.tracking.processes.cells import CELLS
+from replica.metadata.tracking.processes.launch import detect_launch, validate_label
+from replica.metadata.tracking.processes.ranks import RANK_TAG
+from replica.metadata.tracking.processes.shutdown import survive_exit
+from replica.metadata.tracking.processes.uncaught import LAST_STATEMENT
+from replica.metadata.tracking.processes.worker import Participant
 from replica.metadata.tracking.recorder import validate_params
 from replica.metadata.tracking.run import Run, run_config
 from replica.metadata.tracking.settings import LOCAL_URL, local_store, logger
-from replica.metadata.tracking.shutdown import survive_exit
 from replica.metadata.tracking.starter import RunSpec
-from replica.metadata.tracking.system_metrics import SystemMonitor
-from replica.metadata.tracking.uncaught import LAST_STATEMENT
-from replica.metadata.tracking.worker import Participant
 from replica.passwords import environment_token
 
 if TYPE_CHECKING:

@@ -14,9 +14,9 @@ from replica.metadata.model import EXPERIMENT, SPELLING_TAG_PREFIX, Artifact, Ex
 from replica.metadata.results import Curves
 from replica.metadata.run_names import find_files, find_run
 from replica.metadata.sync import Metadata
+from replica.metadata.tracking.artifacts.files import fetch_files
+from replica.metadata.tracking.capture.logs import LogReader
 from replica.metadata.tracking.connections import CONNECTIONS
-from replica.metadata.tracking.files import fetch_files
-from replica.metadata.tracking.logs import LogReader
 
 R = TypeVar("R")
 

@@ -11,7 +11,7 @@ from replica.metadata.errors import InvalidValue, NotFound
 from replica.metadata.model import ACTIVE_FILTER, DELETED_FILTER, SERIAL_BITS, AnyObject, Artifact, Execution, Ref
 from replica.metadata.query.filters import quote_text
 from replica.metadata.sync import Metadata
-from replica.metadata.tracking.tree_downloads import TreeSelection, TreeSelector
+from replica.metadata.tracking.artifacts.tree_downloads import TreeSelection, TreeSelector
 
 NAMESAKES_SHOWN: Final = 5
 

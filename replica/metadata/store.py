@@ -16,14 +16,14 @@ from replica.metadata.assets.protected_aliases import AliasProtection
 from replica.metadata.assets.protection import VersionProtection
 from replica.metadata.assets.references import Resolver
 from replica.metadata.assets.versions import AssetStore
+from replica.metadata.attempts.reader import AttemptReader
+from replica.metadata.attempts.resume import ResumedRun, resume_run
+from replica.metadata.attempts.version_metrics import VersionMetrics
 from replica.metadata.backend import Backend
 from replica.metadata.bulk_load import Load
 from replica.metadata.delegation import delegate, facade
-from replica.metadata.lifecycle.attempt_reader import AttemptReader
-from replica.metadata.lifecycle.resume import ResumedRun, resume_run
 from replica.metadata.lifecycle.states import require_fence
 from replica.metadata.lifecycle.stored_runs import StoredRuns
-from replica.metadata.lifecycle.version_metrics import VersionMetrics
 from replica.metadata.maintenance import FileMaintenance
 from replica.metadata.metrics.points import PointStore
 from replica.metadata.metrics.summaries import SummaryStore
@@ -49,8 +49,8 @@ from replica.metadata.space.usage import UsageReader
 from replica.metadata.storage.audit import AuditLog
 from replica.metadata.storage.database import PREFIX, Database
 from replica.metadata.storage.transaction import TransactionBuilder
+from replica.metadata.tracking.artifacts.progress import progress_bar
 from replica.metadata.tracking.manager import RunManager
-from replica.metadata.tracking.progress import progress_bar
 from replica.metadata.upgrade import Upgrader
 
 if TYPE_CHECKING:

@@ -18,13 +18,13 @@ from replica.metadata.errors import WrongState
 from replica.metadata.lifecycle.outputs import Output
 from replica.metadata.model import COMPLETE, Artifact, Ref, Version
 from replica.metadata.store import AsyncMetadata
-from replica.metadata.tracking.cells import CELLS
-from replica.metadata.tracking.owner import Owner
+from replica.metadata.tracking.processes.cells import CELLS
+from replica.metadata.tracking.processes.owner import Owner
+from replica.metadata.tracking.processes.signals import SIGTERM
+from replica.metadata.tracking.processes.worker import Participant
 from replica.metadata.tracking.recorder import Recorder
 from replica.metadata.tracking.run import Run
-from replica.metadata.tracking.signals import SIGTERM
 from replica.metadata.tracking.starter import RunStarter
-from replica.metadata.tracking.worker import Participant
 
 P = ParamSpec("P")
 

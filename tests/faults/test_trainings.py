@@ -289,7 +289,7 @@ def test_a_rank_on_another_host_uploads_for_itself_also_after_the_owner_has_ende
 def test_a_long_lived_worker_releases_the_runs_that_have_ended(lab):
     training = lab.start("""
         import pickle, threading
-        from replica.metadata.tracking import worker
+        from replica.metadata.tracking.processes import worker
         worker.IDLE_S = 0.1
         for _ in range(3):
             with synod.start_run() as run:

@@ -4,9 +4,9 @@ import hypothesis
 import pytest
 from msgspec.structs import replace
 
-from replica.metadata.lifecycle.attempts import AttemptStarter
+from replica.metadata.attempts.starter import AttemptStarter
 from replica.metadata.metrics.archive import PointArchive
-from replica.metadata.tracking.backfill import Backfill
+from replica.metadata.tracking.upload.backfill import Backfill
 from replica.metadata.transfer.resumed_runs import ResumedRunLoader
 from tests.laws import test_laws as laws
 from tests.model.planted import PlantedBug

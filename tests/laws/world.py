@@ -14,8 +14,8 @@ import uvloop
 
 import synod
 from replica.metadata import AsyncMetadata
+from replica.metadata.attempts import starter as attempts
 from replica.metadata.check import check
-from replica.metadata.lifecycle import attempts
 from tests.model import clusters, internals
 from tests.model.drivers import CommandLine, Rejected
 from tests.model.world import TIMEOUT_S

@@ -10,8 +10,10 @@ from replica.kv.operations import Get, Got, Range, Ranged
 from replica.metadata.backend import Backend
 from replica.metadata.metrics import rows, tail_summaries
 from replica.metadata.storage.keys import trailing_id
-from replica.metadata.tracking import connections, output_capture, owner, worker
-from replica.metadata.tracking.file_queue import FileQueue
+from replica.metadata.tracking import connections
+from replica.metadata.tracking.artifacts.file_queue import FileQueue
+from replica.metadata.tracking.capture import output_capture
+from replica.metadata.tracking.processes import owner, worker
 
 NEVER_S = 86_400.0
 

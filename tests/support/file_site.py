@@ -6,8 +6,8 @@ import re
 from pathlib import Path
 
 from replica.metadata.mlflow import MlflowStore
-from replica.metadata.tracking.files import fetch_files
-from replica.metadata.tracking.tree_downloads import TreeSelector
+from replica.metadata.tracking.artifacts.files import fetch_files
+from replica.metadata.tracking.artifacts.tree_downloads import TreeSelector
 from tests.support.mlflow_routes import API, FILES
 
 

@@ -24,7 +24,7 @@ from replica.client import Store
 from replica.kv.operations import Got, Ranged
 from replica.metadata.index import engine
 from replica.metadata.metrics import sweeper
-from replica.metadata.tracking import owner
+from replica.metadata.tracking.processes import owner
 
 IDLE_ITERATIONS = 24
 """Event loop iterations without a new request, after which every caller is taken to be waiting."""

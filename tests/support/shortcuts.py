@@ -14,7 +14,7 @@ from replica.client.session.connection import Connection
 from replica.client.session.frames import ENCODER, decode_results
 from replica.kv import batches
 from replica.kv.operations import Failed, Get, Range
-from replica.metadata.tracking import provenance
+from replica.metadata.tracking.capture import provenance
 from replica.node.embedded import EmbeddedStream
 from replica.storage import recovery
 from tests.support.worker_tuning import WAL_BYTES

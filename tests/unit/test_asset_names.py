@@ -14,8 +14,8 @@ PARSER = re.compile(r"""\.r?(?:partition|split|find|index)\(["']@["']|\bre\.\w+\
 OTHER_SYNTAXES = {
     "bench/shaping.py": "REGION@ADDRESS",
     "replica/node/config/loading.py": "ADDRESS@REGION",
-    "replica/metadata/tracking/output_text.py": "a terminal's escape sequences",
-    "replica/metadata/tracking/redaction.py": "PASSWORD@HOST",
+    "replica/metadata/tracking/capture/output_text.py": "a terminal's escape sequences",
+    "replica/metadata/tracking/capture/redaction.py": "PASSWORD@HOST",
     "replica/metadata/transfer/from_mlflow.py": "PASSWORD@HOST",
     "replica/metadata/transfer/mlflow/postgresql_url.py": "PASSWORD@HOST",
 }

@@ -260,7 +260,7 @@ def versions(*, name: str | None, order_by: str | None, at: int | None, as_json:
 
 def _print_versions(found: list[Artifact], order_by: str | None) -> None:
     """Print versions, with the steps and the first metrics of those that have them."""
-    from replica.metadata.lifecycle.version_metrics import METRICS_SHOWN, ordered_metric, rank_metrics
+    from replica.metadata.attempts.version_metrics import METRICS_SHOWN, ordered_metric, rank_metrics
 
     headings, rows = ["VERSION", "STATE", "ID", "TIME", "URI", "DIGEST"], [[*_version(each)] for each in found]
     if order_by:  # the long URI and digest would push the metrics off the screen

@@ -115,7 +115,7 @@ def backup(
     way is `synod backup --all`, which saves all metadata stores with the users and histories.
     """
     from replica.datasets.content.listing import abbreviate
-    from replica.metadata.tracking.progress import progress_bar
+    from replica.metadata.tracking.artifacts.progress import progress_bar
 
     with (
         _file_access(artifacts),
@@ -167,7 +167,7 @@ def restore(
     Without endpoints, and with no cluster at the default ones, it creates the local store.
     """
     from replica.metadata import Metadata
-    from replica.metadata.tracking.progress import progress_bar
+    from replica.metadata.tracking.artifacts.progress import progress_bar
 
     if from_team is not None:
         if from_prefix:

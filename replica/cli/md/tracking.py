@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from replica.client import AsyncStore
     from replica.metadata import Metadata
     from replica.metadata.backend import Backend
-    from replica.metadata.tracking.recovery import SpooledRun
+    from replica.metadata.tracking.upload.recovery import SpooledRun
 
 FOLLOW_EVERY_S = 1.0
 
@@ -49,8 +49,8 @@ def sync(
     that cannot be uploaded stays in the spool and stops no other. A run that may be alive on another host is
     listed as unknown, and is neither ended nor deleted.
     """
-    from replica.metadata.tracking.recovery import spooled_runs
     from replica.metadata.tracking.settings import LOCAL_URL, local_store
+    from replica.metadata.tracking.upload.recovery import spooled_runs
 
     if discard and (only_list or not directories):
         raise click.UsageError("--discard takes the directories of the runs to delete; --list prints them")
@@ -81,7 +81,7 @@ def sync(
 def _upload(runs: Sequence[SpooledRun], prefix: str, connection: dict[str, Any], *, independent: bool) -> None:
     from replica.client import SynodError
     from replica.metadata import AsyncMetadata
-    from replica.metadata.tracking.recovery import upload_run
+    from replica.metadata.tracking.upload.recovery import upload_run
 
     async def upload_all(store: AsyncStore) -> None:
         for run in runs:
@@ -164,7 +164,7 @@ def download(*, ref: str, name: str | None, target: str | None, as_json: bool, *
     """Download a model or data set (classifier@production), or a run's file or directory NAME, and print its path."""
     from replica.datasets.content import ContentError
     from replica.metadata.run_names import find_files
-    from replica.metadata.tracking.files import fetch_files
+    from replica.metadata.tracking.artifacts.files import fetch_files
 
     try:
         with open_metadata(as_json=as_json, **connection) as metadata:
@@ -187,7 +187,7 @@ def logs(*, ref: str, experiment: str | None, follow: bool, as_json: bool, **con
     """
     from replica.datasets.content import ContentError
     from replica.metadata.run_names import find_run
-    from replica.metadata.tracking.logs import LogReader
+    from replica.metadata.tracking.capture.logs import LogReader
 
     try:
         with open_metadata(as_json=as_json, **connection) as metadata:

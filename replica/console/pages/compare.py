@@ -18,7 +18,7 @@ from replica.console.pages.query_params import id_list_param
 from replica.console.related import for_display, read_related
 from replica.console.rendering import render_page
 from replica.metadata import AsyncMetadata, NotFound
-from replica.metadata.lifecycle.forks import SOURCE_TAG
+from replica.metadata.attempts.forks import SOURCE_TAG
 from replica.metadata.model import AnyObject
 
 

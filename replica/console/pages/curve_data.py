@@ -24,7 +24,7 @@ from replica.console.pages.tables import GROUPED_MAX, PLOTTED_GROUPS_MAX
 from replica.console.related import read_summaries
 from replica.console.x_metric import values_at
 from replica.metadata import AsyncMetadata
-from replica.metadata.lifecycle.history import RunHistory
+from replica.metadata.attempts.history import RunHistory
 from replica.metadata.metrics.names import is_system_metric
 
 COMPARED_MAX: Final = 50

@@ -26,8 +26,8 @@ from replica.console.pages.query_params import id_list_param, integer_param
 from replica.datasets.content import NoData
 from replica.metadata import Artifact, AsyncMetadata, Execution
 from replica.metadata.assets.media_names import parse_media_name
+from replica.metadata.attempts.media import IMAGES_TAG, TABLES_TAG, listed_tables
 from replica.metadata.batching import map_concurrently
-from replica.metadata.lifecycle.media import IMAGES_TAG, TABLES_TAG, listed_tables
 from replica.metadata.space.released import read_deleted
 
 HISTOGRAMS_MAX: Final = 100

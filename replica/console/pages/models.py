@@ -17,15 +17,15 @@ from replica.console.rendering import render_page
 from replica.metadata import Artifact, Asset, AsyncMetadata, Execution, NotFound, ProtectionRule
 from replica.metadata.assets.models import ModelHead
 from replica.metadata.assets.stages import stage_of
-from replica.metadata.index.definitions import Partition
-from replica.metadata.index.view import View
-from replica.metadata.lifecycle.version_metrics import (
+from replica.metadata.attempts.version_metrics import (
     METRICS_SHOWN,
     VersionMetrics,
     ordered_metric,
     rank_metrics,
     sort_versions,
 )
+from replica.metadata.index.definitions import Partition
+from replica.metadata.index.view import View
 from replica.metadata.model import DESCRIPTION_TAG, MODEL_STAGE_TAG
 from replica.metadata.query.indexed_models import IndexedModels
 from replica.metadata.storage.keys import EdgeCode

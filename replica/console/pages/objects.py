@@ -22,7 +22,7 @@ from replica.metadata import AsyncMetadata, Edge, Execution, TypeDef
 from replica.metadata.model import EXPERIMENT, FILE_TYPE, AnyObject
 from replica.metadata.query.plan import RelatedData
 from replica.metadata.storage.keys import type_number
-from replica.metadata.tracking.logs import tracebacks_of
+from replica.metadata.tracking.capture.logs import tracebacks_of
 
 NEIGHBOURS_MAX: Final = 200
 """Related objects that are listed under one heading; the rest are counted."""

@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from replica.metadata.lifecycle.version_metrics import METRICS_SHOWN, ordered_metric, rank_metrics, sort_versions
+from replica.metadata.attempts.version_metrics import METRICS_SHOWN, ordered_metric, rank_metrics, sort_versions
 from replica.metadata.model import MODEL_TYPE, PURGED, AnyObject, Artifact
 
 NEWEST: Final = "-version"

@@ -5,7 +5,7 @@ so each rule is written once. The rules are:
 
 - A run is ``RUNNING`` exactly while it has a running marker. Only `states.write_run` writes either.
 - The process that holds a run's lease decides how it ends. Another client may fail or cancel it, but not complete it.
-- Resuming fences the previous process off (`resume`), and each launch of a job resumes its run once (`attempts`).
 - A soft deletion hides what existed at that time. A training that starts or returns later is never hidden (`trash`).
-- A run that outlives a restore of its store never writes to the object that now has its id (`rollback`).
+
+How a run is created, resumed and forked is the subject of `replica.metadata.attempts`, which builds on these rules.
 """

@@ -4,32 +4,23 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
-from contextlib import suppress
 from typing import Final
 
 import msgspec
 
 from replica.asset_names import split_name
 from replica.kv.operations import prefix_end
-from replica.metadata.assets.media_names import parse_media_name
 from replica.metadata.assets.promotion_log import decode_promotion
 from replica.metadata.assets.versions import PURGED_WITH_MODEL, PURGED_WITH_RUN
 from replica.metadata.backend import Backend
-from replica.metadata.errors import StaleRevision
-from replica.metadata.lifecycle.attempt_records import CREATOR, StoredAttempt, read_attempts
 from replica.metadata.model import (
-    DELETED_PROPERTY,
     LOGGED_PROPERTY,
     AnyObject,
     Artifact,
-    Execution,
-    Point,
     late_attempt,
 )
 from replica.metadata.objects.file_registry import MANIFEST
-from replica.metadata.objects.past_reader import state_at
 from replica.metadata.storage.audit import AuditLog
-from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.database import Database
 from replica.metadata.storage.identity import is_same_object
 from replica.metadata.storage.keys import ALIAS, type_number
@@ -156,21 +147,6 @@ class UnrecordedPromotions:
         return self._calls
 
 
-async def is_resumed_since_deletion(backend: Backend, run: Execution, revision: int) -> bool:
-    """Return True if a job has resumed a run after the time of its soft deletion, as a client of 0.4.0 can."""
-    deleted_ms, attempts = run.custom[DELETED_PROPERTY], await read_attempts(backend, run.id, revision)
-    if isinstance(deleted_ms, int) and any(
-        each.time_ms > deleted_ms for each in attempts if each.id != CREATOR and not each.hides
-    ):
-        return True
-    # Its `md.resume` records no attempt, but it writes the fence while the run has the mark.
-    (item, fence), _ = await backend.db.snapshot([backend.keys.object(run.id), backend.keys.fence(run.id)], revision)
-    with suppress(StaleRevision):
-        if item is not None and fence is not None and (then := await state_at(backend.db, item, fence.mod_revision)):
-            return bool(decode_object(then).custom.get(DELETED_PROPERTY) == deleted_ms)
-    return False
-
-
 def guess_copy(
     way: str,
     here: AnyObject,
@@ -193,36 +169,3 @@ def guess_copy(
         # Objects that were created in one millisecond may have swapped ids in the copies of a store.
         return not has_other_uid or (way == "origin" and not has_recorded_uid)
     return not isinstance(here, Artifact) or here.digest == digest
-
-
-def guess_exported_attempts(attempts: Sequence[StoredAttempt], updated_ms: int) -> list[StoredAttempt]:
-    """Return those of a run's attempts that an export of 0.4.0 has seen. It lists none, but each updated the run."""
-    return [attempt for attempt in attempts if attempt.id == CREATOR or attempt.time_ms <= updated_ms]
-
-
-def guess_discarded(resume: StoredAttempt, step: int, logged_ms: int, *, is_repeated: bool) -> bool:
-    """Return True if a resume that deleted what it cut off is why a source lacks a point or a file of its copy.
-
-    That is so if it was logged before the resume, or, since clocks differ, if the source ``is_repeated`` at such steps.
-    """
-    has_cut = not resume.hides and resume.step is not None and step >= resume.step
-    return has_cut and (is_repeated or logged_ms <= resume.time_ms)
-
-
-def guess_logged_ms(file: Artifact) -> int:
-    """Return when media were logged. They may have waited in a spool until their creation."""
-    name = parse_media_name(file.name or "")
-    return file.create_time_ms if name is None else min(name.time_ms, file.create_time_ms)
-
-
-class UnrecordedResume:
-    """Finds a resume in one metric of a run from an export of 0.4.0: it shows in a later point for the same step."""
-
-    def __init__(self) -> None:
-        self._time_ms: int | None = None
-
-    def discarded(self, point: Point, stored_ms: int | None) -> bool:
-        """Return True if the resume has discarded a point. Pass them in step order, with the time of a stored one."""
-        if self._time_ms is None and stored_ms is not None and stored_ms >= point.time_ms:
-            self._time_ms = stored_ms
-        return self._time_ms is not None and point.time_ms <= self._time_ms

@@ -20,6 +20,9 @@ FORMATS: Final = (FORMAT, ATTEMPT_FORMAT, MEDIA_FORMAT, RETENTION_FORMAT)
 
 ERROR_CHARACTERS_MAX: Final = 2000
 
+KEY_TAG: Final = "synod.key"
+"""The caller's key of a run, by which a job that starts again finds it."""
+
 
 class Fork(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The run and the step from which a new run starts."""

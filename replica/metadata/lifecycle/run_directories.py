@@ -13,7 +13,7 @@ from typing import NamedTuple
 from replica.metadata.backend import Backend
 from replica.metadata.identifiers import PROXY, is_external_run_id
 from replica.metadata.lifecycle.experiments import read_artifact_uri
-from replica.metadata.lifecycle.key_lookup import KEY_TAG
+from replica.metadata.lifecycle.records import KEY_TAG
 from replica.metadata.model import RUN_TYPE, Execution
 from replica.metadata.storage.file_paths import STORES, hash_path
 

@@ -1,6 +1,6 @@
 """Removal of points from a run's visible curves. The caller has copied those that must stay readable (`archive`).
 
-This may take many transactions. The step is first recorded in the run's fence key (`lifecycle.resume`), so if the
+This may take many transactions. The step is first recorded in the run's fence key (`attempts.resume`), so if the
 process dies, the next resume finishes the removal.
 """
 

@@ -15,10 +15,10 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
+from replica.metadata.attempts.version_metrics import output_role
 from replica.metadata.backend import Backend
 from replica.metadata.identifiers import MODEL_PREFIX, PARENT_TAG
 from replica.metadata.lifecycle.editing import ANCESTORS_MAX
-from replica.metadata.lifecycle.version_metrics import output_role
 from replica.metadata.metrics.appender import Appender
 from replica.metadata.metrics.series import STEP_MAX
 from replica.metadata.mlflow import mapping

@@ -7,9 +7,9 @@ from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from replica.client import KeyValue
+from replica.metadata.attempts.version_metrics import output_step
 from replica.metadata.backend import Backend
 from replica.metadata.identifiers import DEFAULT_EXPERIMENT_ID, MODEL_PREFIX, PARENT_TAG, mlflow_experiment_id
-from replica.metadata.lifecycle.version_metrics import output_step
 from replica.metadata.metrics.summaries import latest_points
 from replica.metadata.mlflow import mapping
 from replica.metadata.mlflow.entities import (

@@ -11,6 +11,7 @@ from typing import Final
 import msgspec
 from cachetools import LRUCache
 
+from replica.metadata.attempts.creation import write_reported_run
 from replica.metadata.backend import Backend
 from replica.metadata.errors import AlreadyExists
 from replica.metadata.identifiers import (
@@ -21,7 +22,6 @@ from replica.metadata.identifiers import (
     padded_native_id,
 )
 from replica.metadata.lifecycle import editing, trash
-from replica.metadata.lifecycle.creation import write_reported_run
 from replica.metadata.lifecycle.experiments import experiments_of, read_experiments
 from replica.metadata.lifecycle.states import report_attributes, report_state
 from replica.metadata.metrics.appender import RelatedKeys

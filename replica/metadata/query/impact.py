@@ -11,10 +11,10 @@ import msgspec
 
 from replica.datasets.interfaces import ANNOTATION, REPAIR, SPLIT
 from replica.metadata.assets.stages import ACTIVE_STAGES, stage_of
+from replica.metadata.attempts.reader import AttemptReader
 from replica.metadata.backend import Backend
 from replica.metadata.batching import map_concurrently
 from replica.metadata.errors import InvalidValue
-from replica.metadata.lifecycle.attempt_reader import AttemptReader
 from replica.metadata.model import (
     DATASET_REFERENCE_TYPE,
     DETAILS_PROPERTY,

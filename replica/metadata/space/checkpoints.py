@@ -9,10 +9,10 @@ from fnmatch import fnmatchcase
 
 from replica.metadata.assets.file_tree import to_layer
 from replica.metadata.assets.ordering import sort_outputs
+from replica.metadata.attempts.version_metrics import VersionMetrics
 from replica.metadata.backend import Backend
 from replica.metadata.errors import InvalidValue
 from replica.metadata.lifecycle.legacy import guess_output_orders, guess_restored_outputs
-from replica.metadata.lifecycle.version_metrics import VersionMetrics
 from replica.metadata.model import (
     FILE_TYPE,
     MODEL_TYPE,

@@ -12,9 +12,9 @@ import msgspec
 from replica.client import Range
 from replica.kv.operations import prefix_end
 from replica.metadata.assets.file_tree import overlap
+from replica.metadata.attempts.legacy import is_resumed_since_deletion
 from replica.metadata.backend import Backend
 from replica.metadata.errors import MetadataError, WrongState, referenced
-from replica.metadata.lifecycle.legacy import is_resumed_since_deletion
 from replica.metadata.model import (
     DATASET_REFERENCE_TYPE,
     DELETED_PROPERTY,

@@ -12,7 +12,7 @@ from replica.client.errors import SynodError
 from replica.metadata.backend import Backend
 from replica.metadata.lifecycle.records import Header
 from replica.metadata.storage.artifact_root import CONSOLE_VARIABLE
-from replica.metadata.tracking.uncaught import ipython_shell
+from replica.metadata.tracking.processes.uncaught import ipython_shell
 from replica.output import html_text, printable
 from replica.teams import team_of_prefix
 

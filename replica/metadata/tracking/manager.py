@@ -14,11 +14,11 @@ from replica.metadata.model import Artifact, Context, Execution, Ref
 from replica.metadata.objects.params import put_params
 from replica.metadata.objects.tags import convert_tags
 from replica.metadata.properties import validate_custom, validate_name
+from replica.metadata.tracking.capture.system_metrics import SystemMonitor
 from replica.metadata.tracking.recorder import validate_params
 from replica.metadata.tracking.run import Run, run_config
 from replica.metadata.tracking.settings import logger
 from replica.metadata.tracking.starter import RunSpec
-from replica.metadata.tracking.system_metrics import SystemMonitor
 
 TTL_S: Final = 10.0
 """The default time to live of a run's lease."""

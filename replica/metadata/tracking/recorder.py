@@ -34,9 +34,9 @@ from replica.metadata.properties import validate_custom
 from replica.metadata.space.deleter import validate_keep_best, validate_retention
 from replica.metadata.storage.addresses import artifact_location
 from replica.metadata.storage.artifact_root import RootAccess, named_target
-from replica.metadata.tracking.file_copies import FileCopies
-from replica.metadata.tracking.file_queue import FileQueue
-from replica.metadata.tracking.files import (
+from replica.metadata.tracking.artifacts.file_copies import FileCopies
+from replica.metadata.tracking.artifacts.file_queue import FileQueue
+from replica.metadata.tracking.artifacts.files import (
     StorageUnreachable,
     UnusableSource,
     UploadFailed,
@@ -44,12 +44,12 @@ from replica.metadata.tracking.files import (
     store_files,
     validate_artifact_name,
 )
-from replica.metadata.tracking.images import is_array
-from replica.metadata.tracking.media import MediaEncoder
-from replica.metadata.tracking.records import Checkpoint, Input, LoggedFile, Params, Points, Tags
-from replica.metadata.tracking.redaction import REDACTED, TextMask, find_secrets, redact
+from replica.metadata.tracking.artifacts.images import is_array
+from replica.metadata.tracking.artifacts.media import MediaEncoder
+from replica.metadata.tracking.capture.redaction import REDACTED, TextMask, find_secrets, redact
 from replica.metadata.tracking.settings import logger
-from replica.metadata.tracking.spool import LogKind, LogWriter
+from replica.metadata.tracking.spooling.records import Checkpoint, Input, LoggedFile, Params, Points, Tags
+from replica.metadata.tracking.spooling.spool import LogKind, LogWriter
 
 NAMES_CACHED_MAX: Final = 100_000
 PROBLEMS_SHOWN: Final = 5

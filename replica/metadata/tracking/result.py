@@ -18,7 +18,7 @@ from replica.metadata.properties import (
     validate_name,
     validate_properties,
 )
-from replica.metadata.tracking.flusher import Flusher
+from replica.metadata.tracking.upload.flusher import Flusher
 
 
 class DeclaredResult:

@@ -17,14 +17,14 @@ from replica.metadata.delegation import delegate, facade
 from replica.metadata.errors import InvalidValue, WrongState
 from replica.metadata.lifecycle.records import ERROR_CHARACTERS_MAX, Begin, End
 from replica.metadata.model import CANCELED, COMPLETE, FAILED, RUN_TYPE, Artifact, Execution
-from replica.metadata.tracking.file_queue import FileQueue
+from replica.metadata.tracking.artifacts.file_queue import FileQueue
+from replica.metadata.tracking.capture.output_capture import OutputCapture
 from replica.metadata.tracking.links import find_console, run_url
-from replica.metadata.tracking.output_capture import OutputCapture
-from replica.metadata.tracking.owner import Owner
+from replica.metadata.tracking.processes.owner import Owner
+from replica.metadata.tracking.processes.worker import Participant, RunHandle, Worker
 from replica.metadata.tracking.recorder import Recorder, RunConfig
 from replica.metadata.tracking.result import DeclaredResult
 from replica.metadata.tracking.starter import RunSpec, RunStarter
-from replica.metadata.tracking.worker import Participant, RunHandle, Worker
 
 EXIT_TIMEOUT_S: Final = 30.0
 """How long the end of a run waits for a store that commits nothing."""

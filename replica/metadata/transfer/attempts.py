@@ -11,9 +11,11 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Iterable
 from typing import Final
 
-from replica.metadata.batching import batched
-from replica.metadata.errors import InvalidValue
-from replica.metadata.lifecycle.attempt_records import (
+from replica.metadata.attempts.copy_merge import AttemptMerge
+from replica.metadata.attempts.history import RunHistory
+from replica.metadata.attempts.legacy import guess_exported_attempts
+from replica.metadata.attempts.media import attempt_of, list_hidden_media
+from replica.metadata.attempts.records import (
     CREATOR,
     NO_FENCE,
     SUPERSEDED,
@@ -22,15 +24,13 @@ from replica.metadata.lifecycle.attempt_records import (
     in_order,
     with_creator,
 )
-from replica.metadata.lifecycle.history import RunHistory
-from replica.metadata.lifecycle.legacy import guess_exported_attempts
-from replica.metadata.lifecycle.media import attempt_of, list_hidden_media
+from replica.metadata.batching import batched
+from replica.metadata.errors import InvalidValue
 from replica.metadata.lifecycle.records import Launch
 from replica.metadata.objects.puts import ENDED
 from replica.metadata.storage.codec import encode
-from replica.metadata.transfer.attempt_merge import AttemptMerge
 from replica.metadata.transfer.provenance import UNKNOWN_STEP, Provenance, inherited
-from replica.metadata.transfer.records import AttemptRecord, ObjectRecord, PointsRecord, RunAttempt, escape_floats
+from replica.metadata.transfer.records import AttemptNote, AttemptRecord, ObjectRecord, PointsRecord, escape_floats
 
 POINTS_PER_RECORD: Final = 1000
 
@@ -113,7 +113,7 @@ def to_stored(record: AttemptRecord) -> StoredAttempt:
     )
 
 
-def from_notes(notes: Iterable[RunAttempt]) -> list[StoredAttempt]:
+def from_notes(notes: Iterable[AttemptNote]) -> list[StoredAttempt]:
     """Return the attempts in the short list that release 0.5.0 reads and writes, oldest first."""
     attempts = (
         to_stored(AttemptRecord(key=key, time_ms=time_ms, is_creator=step is None, step=step, first_step=step or 0))

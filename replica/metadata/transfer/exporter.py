@@ -12,9 +12,9 @@ import msgspec
 
 from replica.metadata.assets.aliases import decode_stamp
 from replica.metadata.assets.ordering import Stamp
+from replica.metadata.attempts.history import RunHistory
 from replica.metadata.batching import batched
 from replica.metadata.lifecycle.experiments import read_former_names
-from replica.metadata.lifecycle.history import RunHistory
 from replica.metadata.metrics.bulk_reader import BulkPointReader
 from replica.metadata.model import EXPERIMENT, LOGGED_MODEL_TYPE, AnyObject, Artifact, Execution, Kind, Point, Version
 from replica.metadata.objects.params import read_params

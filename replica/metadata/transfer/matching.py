@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from replica.metadata.attempts.rollback import stand_in_id
 from replica.metadata.identifiers import is_external_run_id
 from replica.metadata.lifecycle.legacy import guess_copy
-from replica.metadata.lifecycle.rollback import stand_in_id
 from replica.metadata.model import (
     DELETED_PROPERTY,
     DETAILS_PROPERTY,

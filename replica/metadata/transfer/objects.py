@@ -15,13 +15,13 @@ from msgspec.structs import replace
 
 from replica.client.errors import TooLarge
 from replica.metadata.assets.stages import ACTIVE_STAGES
+from replica.metadata.attempts.forks import SOURCE_TAG
+from replica.metadata.attempts.history import RunHistory
+from replica.metadata.attempts.records import CREATOR
 from replica.metadata.batching import map_concurrently
 from replica.metadata.errors import AlreadyExists, InvalidValue
 from replica.metadata.identifiers import PARENT_TAG
-from replica.metadata.lifecycle.attempt_records import CREATOR
 from replica.metadata.lifecycle.experiments import add_former_names
-from replica.metadata.lifecycle.forks import SOURCE_TAG
-from replica.metadata.lifecycle.history import RunHistory
 from replica.metadata.model import (
     CANCELED,
     DETAILS_PROPERTY,

@@ -11,8 +11,8 @@ import msgspec
 from replica.metadata.assets.media_names import step_of
 from replica.metadata.assets.models import is_prompt
 from replica.metadata.assets.renaming import RETIRED, restored_name
+from replica.metadata.attempts.history import RunHistory
 from replica.metadata.batching import batched
-from replica.metadata.lifecycle.history import RunHistory
 from replica.metadata.model import (
     DELETED_PROPERTY,
     FILE_TYPE,

@@ -9,8 +9,8 @@ import math
 from collections import Counter
 from operator import itemgetter
 
+from replica.metadata.attempts.legacy import UnrecordedResume
 from replica.metadata.errors import InvalidValue
-from replica.metadata.lifecycle.legacy import UnrecordedResume
 from replica.metadata.metrics.archive import PointKey, point_key
 from replica.metadata.metrics.columns import by_step
 from replica.metadata.metrics.points import validate_points

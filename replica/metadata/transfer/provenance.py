@@ -14,12 +14,12 @@ from typing import Final
 import msgspec
 
 from replica.client import KeyValue
+from replica.metadata.attempts.records import CREATOR, NO_FENCE, SUPERSEDED, StoredAttempt, decode_attempt
 from replica.metadata.backend import Backend
 from replica.metadata.identifiers import MODEL_PREFIX
-from replica.metadata.lifecycle.attempt_records import CREATOR, NO_FENCE, SUPERSEDED, StoredAttempt, decode_attempt
 from replica.metadata.model import AnyObject, Execution
 from replica.metadata.storage.file_paths import hash_path
-from replica.metadata.transfer.records import ObjectRecord, RunAttempt
+from replica.metadata.transfer.records import AttemptNote, ObjectRecord
 
 UNKNOWN_STEP: Final = -(1 << 62)
 """The step of a resume that an earlier release did not record. It may have discarded any point."""
@@ -31,7 +31,7 @@ class Provenance(msgspec.Struct, frozen=True, omit_defaults=True):
     """Where an object comes from."""
 
     uid: str
-    attempts: list[RunAttempt] = []
+    attempts: list[AttemptNote] = []
     """The attempts of a run. The stored record has only those in other stores."""
     is_updated: bool = False
     """It has been changed since its creation. The stored record says so only for changes in other stores."""
@@ -61,7 +61,7 @@ def native_id(text: str) -> int:
     return int(digits) if digits.isascii() and digits.isdecimal() and len(digits) <= _ID_DIGITS_MAX else 0
 
 
-def inherited(attempts: Iterable[RunAttempt]) -> list[RunAttempt]:
+def inherited(attempts: Iterable[AttemptNote]) -> list[AttemptNote]:
     """Return the attempts that a copy of their run has to remember."""
     return [attempt for attempt in attempts if attempt.step != UNKNOWN_STEP]
 
@@ -91,14 +91,14 @@ async def read_provenance(
     return found
 
 
-def _own_attempts(run: Execution, fence: KeyValue | None, records: Sequence[StoredAttempt]) -> list[RunAttempt]:
+def _own_attempts(run: Execution, fence: KeyValue | None, records: Sequence[StoredAttempt]) -> list[AttemptNote]:
     stored = [each for each in records if (each.fence != SUPERSEDED or each.imported) and each.key != CREATOR]
     attempts = []
     for attempt in stored:
         if attempt.fence == NO_FENCE:
-            attempts.append(RunAttempt(attempt.key, None, attempt.time_ms))
+            attempts.append(AttemptNote(attempt.key, None, attempt.time_ms))
         elif (step := attempt.first_step if attempt.step is None else attempt.step) is not None:
-            attempts.append(RunAttempt(attempt.key, step, attempt.time_ms))
+            attempts.append(AttemptNote(attempt.key, step, attempt.time_ms))
     if fence is not None and all(attempt.fence in {NO_FENCE, SUPERSEDED} for attempt in stored):
-        attempts.append(RunAttempt(f"fence-{fence.version}", UNKNOWN_STEP, run.update_time_ms))
+        attempts.append(AttemptNote(f"fence-{fence.version}", UNKNOWN_STEP, run.update_time_ms))
     return attempts

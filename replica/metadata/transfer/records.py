@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
-from replica.metadata.lifecycle.attempt_records import Outcome
+from replica.metadata.attempts.records import Outcome
 from replica.metadata.model import AssetKind, Best, EdgeKind, Kind, ValueType
 
 FORMAT: Final = "synod-metadata"
@@ -59,7 +59,7 @@ class AssetRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True,
     name: str
 
 
-class RunAttempt(NamedTuple):
+class AttemptNote(NamedTuple):
     """One start of a run, as release 0.5.0 reads and writes it."""
 
     key: str
@@ -107,7 +107,7 @@ class ObjectRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     params: dict[str, Any] = {}
     uid: str = ""
     """The same in every copy of the object; see `provenance`. Exports of earlier releases have none."""
-    attempts: list[RunAttempt] = []
+    attempts: list[AttemptNote] = []
     is_updated: bool = False
     """It has been changed since its creation. Renaming a run, for one, does not show in its update time."""
     former_names: list[str] = []

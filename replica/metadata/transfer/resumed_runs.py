@@ -1,4 +1,4 @@
-"""Imports the points and attempts of a run that was resumed, in the source or here. `attempt_merge` decides."""
+"""Imports the points and attempts of a run that was resumed, in the source or here. `attempts.copy_merge` decides."""
 
 from __future__ import annotations
 
@@ -11,11 +11,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from replica.metadata.assets.media_names import parse_media_name
-from replica.metadata.backend import Backend
-from replica.metadata.batching import batched
-from replica.metadata.lifecycle.attempt_records import Outcome, StepOwners, StoredAttempt
-from replica.metadata.lifecycle.editing import rename_run
-from replica.metadata.lifecycle.history import (
+from replica.metadata.attempts.copy_merge import AttemptMerge, pair_entries
+from replica.metadata.attempts.history import (
     HistoryEdit,
     RunHistory,
     attribute,
@@ -23,15 +20,18 @@ from replica.metadata.lifecycle.history import (
     encode_params,
     sort_entries,
 )
-from replica.metadata.lifecycle.legacy import guess_logged_ms
-from replica.metadata.lifecycle.media import attempt_of, hide_media, read_media
+from replica.metadata.attempts.legacy import guess_logged_ms
+from replica.metadata.attempts.media import attempt_of, hide_media, read_media
+from replica.metadata.attempts.records import Outcome, StepOwners, StoredAttempt
+from replica.metadata.backend import Backend
+from replica.metadata.batching import batched
+from replica.metadata.lifecycle.editing import rename_run
 from replica.metadata.metrics.archive import Entry, EntryPool, PointArchive
 from replica.metadata.metrics.journal import missing_points
 from replica.metadata.metrics.names import is_system_metric
 from replica.metadata.model import REPEATED_NAMES, RUNNING, Point
 from replica.metadata.objects.params import BATCH_PARAMS, put_params, read_params
 from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.transfer.attempt_merge import AttemptMerge, pair_entries
 from replica.metadata.transfer.attempts import compare_attempts, source_attempts, to_stored
 from replica.metadata.transfer.plan import Decision
 from replica.metadata.transfer.records import ObjectRecord, unescape_floats

@@ -9,7 +9,7 @@ from contextlib import ExitStack
 from typing import IO, Final, TypeVar
 
 from replica.metadata.assets.models import is_prompt
-from replica.metadata.lifecycle.forks import SOURCE_TAG
+from replica.metadata.attempts.forks import SOURCE_TAG
 from replica.metadata.model import EXPERIMENT, MODEL_TYPE, REGISTERED_MODEL_TYPE, AssetKind
 from replica.metadata.transfer.attempts import validate_attempts
 from replica.metadata.transfer.records import (

@@ -16,8 +16,8 @@ from replica.client import connect
 from replica.metadata import Metadata
 from replica.metadata.run_names import find_files
 from replica.metadata.storage.file_paths import pinned_directory
+from replica.metadata.tracking.artifacts.files import fetch_files
 from replica.metadata.tracking.connections import CONNECTIONS
-from replica.metadata.tracking.files import fetch_files
 from replica.passwords import hash_token
 from replica.teams import team_prefix
 from tests.integration.console.support import served

@@ -14,7 +14,7 @@ from replica.metadata import Metadata, NotFound, PartlyProtected, Protected, Wro
 from replica.metadata.run_names import find_files
 from replica.metadata.storage.codec import encode_object
 from replica.metadata.storage.keys import Keys
-from replica.metadata.tracking.files import fetch_files
+from replica.metadata.tracking.artifacts.files import fetch_files
 from replica.teams import protected_keys
 from tests.integration.access.protected_team import ADMIN, GOOD, OTHER, Member, protected_team, running_site
 from tests.support.file_site import read_tree

@@ -8,7 +8,7 @@ from replica.metadata import InvalidValue, WrongState
 from replica.metadata.run_names import find_files
 from replica.metadata.storage.codec import encode_object
 from replica.metadata.storage.keys import Keys
-from replica.metadata.tracking.files import fetch_files
+from replica.metadata.tracking.artifacts.files import fetch_files
 from tests.integration.access.protected_team import GOOD, OTHER
 from tests.support.file_site import read_tree
 

@@ -182,7 +182,7 @@ def test_models_and_files_go_to_the_root_and_come_back(site, caplog):
 
 
 def test_a_large_manifest_travels_too(site, monkeypatch):
-    monkeypatch.setattr("replica.metadata.tracking.files.MANIFEST_BYTES_MAX", 10)
+    monkeypatch.setattr("replica.metadata.tracking.artifacts.files.MANIFEST_BYTES_MAX", 10)
     site.record(site.console()[0])
     with site.run() as run:
         run.log_model(site.write("model/a", b"a").parent, name="directory")
@@ -480,7 +480,7 @@ def test_progress_counts_each_byte_once_when_an_upload_fails_over(site, monkeypa
 
     monkeypatch.setattr(HttpConnections, "request", interrupted)
     bar = nullcontext(lambda *report: reports.append(report))
-    monkeypatch.setattr("replica.metadata.tracking.files.progress_bar", lambda _label: bar)
+    monkeypatch.setattr("replica.metadata.tracking.artifacts.files.progress_bar", lambda _label: bar)
     with site.run() as run:
         assert run.log_artifact(bytes(4 << 20), "large")
     assert reports == [(done << 20, 4 << 20) for done in range(5)]

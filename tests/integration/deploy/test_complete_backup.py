@@ -26,7 +26,7 @@ from replica.metadata.storage.addresses import root_uri
 from replica.metadata.storage.artifact_root import RootLocator
 from replica.metadata.traces.model import Span, Trace, TraceInfo
 from replica.metadata.traces.store import open_traces
-from replica.metadata.tracking import files
+from replica.metadata.tracking.artifacts import files
 from replica.node.clients.access import hash_token
 from replica.storage.snapshots.backup import BackupFooter, BackupHeader
 from tests.support.containers import PROJECT

@@ -8,7 +8,7 @@ import sys
 import pytest
 
 import synod
-from replica.metadata.tracking.recovery import spooled_runs, upload_run
+from replica.metadata.tracking.upload.recovery import spooled_runs, upload_run
 from tests.support.trainings import TIMEOUT_S
 
 START = "import synod; run = synod.start_run(offline=True, endpoints='memory:')"

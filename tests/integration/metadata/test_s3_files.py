@@ -8,7 +8,7 @@ import pytest
 
 import synod
 from replica.datasets.content import Changed, download, upload
-from replica.metadata.tracking.files import fetch_files
+from replica.metadata.tracking.artifacts.files import fetch_files
 from tests.support.local_store import lasting_tmp_path  # noqa: F401 - a fixture
 from tests.support.s3 import BUCKET, s3_client, s3_server
 from tests.support.trainings import Workstation, stop_local_replica

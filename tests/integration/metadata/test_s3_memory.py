@@ -18,7 +18,7 @@ from contextlib import contextmanager
 from pathlib import Path
 import pandas, pyarrow, synod
 from replica.datasets.content import chunker
-from replica.metadata.tracking.files import fetch_files
+from replica.metadata.tracking.artifacts.files import fetch_files
 
 def megabytes(field):
     return int(re.search(field + r":\s*(\d+)", Path("/proc/self/status").read_text())[1]) * 1024 // 10**6

@@ -18,7 +18,7 @@ from replica.metadata import AsyncMetadata
 from replica.metadata.backup import api as backups
 from replica.metadata.storage.file_paths import upload_directory
 from replica.metadata.storage.file_storage import StoredDirectory
-from replica.metadata.tracking.files import fetch_files
+from replica.metadata.tracking.artifacts.files import fetch_files
 from tests.integration.access.support import console_client
 from tests.support.file_names import contents, make
 from tests.support.object_stores import PAGE_ITEMS

@@ -1,6 +1,6 @@
 """Planted bugs in restore and import. The first is how release 0.4.0 matched objects."""
 
-from replica.metadata.transfer.attempt_merge import AttemptMerge
+from replica.metadata.attempts.copy_merge import AttemptMerge
 from replica.metadata.transfer.edges import EdgeLoader
 from replica.metadata.transfer.matching import Matcher
 from replica.metadata.transfer.planner import ImportPlanner

@@ -17,7 +17,7 @@ from replica.console.mlflow.file_names import decode_name, listed_names
 from replica.datasets.content import UnsafeName, download
 from replica.metadata import AsyncMetadata
 from replica.metadata.model import now_ms
-from replica.metadata.tracking.files import fetch_files
+from replica.metadata.tracking.artifacts.files import fetch_files
 from replica.metadata.uploads.files import record_upload
 from tests.support.nodes import eventually
 from tests.support.sweeps import sweep

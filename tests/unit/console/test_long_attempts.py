@@ -5,7 +5,7 @@ import random
 import pytest
 
 from replica.console import history_curves
-from replica.metadata.lifecycle.forks import resolve_fork
+from replica.metadata.attempts.forks import resolve_fork
 from replica.metadata.lifecycle.records import Fork
 from replica.metadata.metrics import columns, envelopes
 

@@ -10,7 +10,7 @@ from replica.datasets.content.sources import local_path
 from replica.metadata import AsyncMetadata, NotFound
 from replica.metadata.check import check
 from replica.metadata.mlflow import MlflowStore
-from replica.metadata.tracking.files import fetch_files
+from replica.metadata.tracking.artifacts.files import fetch_files
 from replica.metadata.transfer import export, import_records
 
 S3 = "s3://bucket/model"

@@ -8,7 +8,7 @@ from replica.client import connect_async
 from replica.metadata import AsyncMetadata
 from replica.metadata.backup.api import backup, restore
 from replica.metadata.check import check
-from replica.metadata.lifecycle.key_lookup import KEY_TAG
+from replica.metadata.lifecycle.records import KEY_TAG
 from replica.metadata.uploads import manifests
 from tests.support.file_site import FileSite
 from tests.support.mlflow_routes import api_client

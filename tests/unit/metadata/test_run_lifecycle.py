@@ -4,7 +4,7 @@ import pytest
 
 from replica.client.errors import SynodError
 from replica.metadata import Metadata, NotFound, Referenced, RunLost, WrongState
-from replica.metadata.tracking import system_metrics
+from replica.metadata.tracking.capture import system_metrics
 
 
 def curve(md, run, name="loss"):

@@ -10,11 +10,11 @@ from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
+from replica.metadata.attempts.version_metrics import output_role
 from replica.metadata.errors import AlreadyExists
 from replica.metadata.identifiers import EXPERIMENT_PREFIX, MODEL_PREFIX, PARENT_TAG, mlflow_experiment_id
 from replica.metadata.lifecycle.experiments import write_membership
 from replica.metadata.lifecycle.states import report_state
-from replica.metadata.lifecycle.version_metrics import output_role
 from replica.metadata.mlflow import mapping
 from replica.metadata.mlflow.entities import ACTIVE, DELETED, RunInfo, to_pairs
 from replica.metadata.mlflow.mapping import RUN_NAME_TAG, SPELLING

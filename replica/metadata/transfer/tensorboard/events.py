@@ -18,7 +18,7 @@ from replica.metadata.assets.media_names import MediaKind, MediaName
 from replica.metadata.errors import InvalidValue
 from replica.metadata.metrics.points import validate_metric_name, validate_step
 from replica.metadata.model import Point
-from replica.metadata.tracking.media import Histogram, encode_histogram, image_extension
+from replica.metadata.tracking.artifacts.media import Histogram, encode_histogram, image_extension
 
 with extra("tensorboard"):
     import numpy as np

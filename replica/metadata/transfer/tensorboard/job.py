@@ -18,15 +18,15 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from replica.metadata.attempts.creation import create_run, prepare_run
+from replica.metadata.attempts.key_lookup import external_id_for, find_run
+from replica.metadata.attempts.media import read_media, write_media
+from replica.metadata.attempts.records import NO_FENCE
+from replica.metadata.attempts.resume import resume_run
+from replica.metadata.attempts.starter import AttemptStarter, bind_run
 from replica.metadata.batching import map_concurrently
 from replica.metadata.errors import InvalidValue
-from replica.metadata.lifecycle.attempt_records import NO_FENCE
-from replica.metadata.lifecycle.attempts import AttemptStarter, bind_run
-from replica.metadata.lifecycle.creation import create_run, prepare_run
-from replica.metadata.lifecycle.key_lookup import external_id_for, find_run
-from replica.metadata.lifecycle.media import read_media, write_media
 from replica.metadata.lifecycle.records import Attempt, Begin, End, Header, Launch
-from replica.metadata.lifecycle.resume import resume_run
 from replica.metadata.lifecycle.states import require_owned_run, run_keys, write_result
 from replica.metadata.metrics.columns import by_step
 from replica.metadata.metrics.journal import missing_points
@@ -46,9 +46,9 @@ from replica.metadata.objects.params import put_params
 from replica.metadata.properties import validate_name
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.store import AsyncMetadata
-from replica.metadata.tracking.files import UploadFailed, root_of_upload, store_files
+from replica.metadata.tracking.artifacts.files import UploadFailed, root_of_upload, store_files
 from replica.metadata.tracking.recorder import validate_params
-from replica.metadata.tracking.records import LoggedFile
+from replica.metadata.tracking.spooling.records import LoggedFile
 from replica.metadata.transfer.report import ImportReport
 
 if TYPE_CHECKING:

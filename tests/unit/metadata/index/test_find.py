@@ -6,8 +6,8 @@ import random
 import pytest
 
 from replica.metadata import FilterError
+from replica.metadata.attempts.starter import AttemptStarter
 from replica.metadata.index import cells, scans
-from replica.metadata.lifecycle.attempts import AttemptStarter
 from replica.metadata.lifecycle.records import Attempt, Begin, Header, Launch
 from replica.metadata.query.pages import PageScanner
 from tests.support.sweeps import sweep

@@ -14,7 +14,7 @@ from replica.datasets.content import ContentError, UnsafeName
 from replica.metadata.backup import creation, repository
 from replica.metadata.backup.repository import BackupError, CatalogEntry, Repository
 from replica.metadata.storage.database import Database
-from replica.metadata.tracking import files
+from replica.metadata.tracking.artifacts import files
 from replica.metadata.uploads.files import record_upload
 from tests.support.uploads import begin_upload
 

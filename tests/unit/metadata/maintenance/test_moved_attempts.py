@@ -10,8 +10,8 @@ from msgspec.structs import replace
 
 import synod
 from replica.metadata import InvalidValue
-from replica.metadata.lifecycle.attempt_records import Outcome
-from replica.metadata.lifecycle.forks import link_tags
+from replica.metadata.attempts.forks import link_tags
+from replica.metadata.attempts.records import Outcome
 from replica.metadata.transfer import export, import_records
 from replica.metadata.transfer.records import ObjectRecord, PointsRecord
 from replica.metadata.uploads.files import record_upload

@@ -6,7 +6,7 @@ import fsspec
 import pytest
 
 from replica.metadata import InvalidValue
-from replica.metadata.tracking import files
+from replica.metadata.tracking.artifacts import files
 
 from .support import NOTES, content_of, files_in, train
 

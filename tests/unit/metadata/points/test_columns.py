@@ -27,7 +27,7 @@ from replica.metadata.mlflow import MlflowStore
 from replica.metadata.mlflow.entities import Metric
 from replica.metadata.results import Curve
 from replica.metadata.storage.keys import Keys
-from replica.metadata.tracking.uploader import Uploader
+from replica.metadata.tracking.upload.uploader import Uploader
 from tests.support.rounds import Meter
 from tests.unit.metadata.flaky import Flaky
 

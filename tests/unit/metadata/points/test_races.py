@@ -11,9 +11,9 @@ from replica.metadata import AsyncMetadata, NotFound
 from replica.metadata.lifecycle.records import Header
 from replica.metadata.mlflow import MlflowStore
 from replica.metadata.mlflow.entities import Metric
-from replica.metadata.tracking.records import Points
-from replica.metadata.tracking.spool import LogWriter
-from replica.metadata.tracking.uploader import Uploader
+from replica.metadata.tracking.spooling.records import Points
+from replica.metadata.tracking.spooling.spool import LogWriter
+from replica.metadata.tracking.upload.uploader import Uploader
 from tests.unit.metadata.flaky import Flaky
 
 pytestmark = pytest.mark.usefixtures("small")

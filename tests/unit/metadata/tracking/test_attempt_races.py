@@ -9,14 +9,14 @@ import pytest
 import synod
 from replica.client import Unavailable
 from replica.metadata import RunLost, fluent
-from replica.metadata.lifecycle.attempts import AttemptStarter
+from replica.metadata.attempts.resume import resume_run
+from replica.metadata.attempts.starter import AttemptStarter
 from replica.metadata.lifecycle.records import Attempt, Header, Launch
-from replica.metadata.lifecycle.resume import resume_run
 from replica.metadata.metrics.truncation import PointTruncator
 from replica.metadata.model import now_ms
-from replica.metadata.tracking import owner
-from replica.metadata.tracking.recovery import spooled_runs
-from replica.metadata.tracking.uploader import Uploader
+from replica.metadata.tracking.processes import owner
+from replica.metadata.tracking.upload.recovery import spooled_runs
+from replica.metadata.tracking.upload.uploader import Uploader
 from tests.unit.metadata.flaky import Flaky
 
 from .test_attempts import by_attempt, log_steps, pairs, read_state

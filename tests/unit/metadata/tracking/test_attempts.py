@@ -13,8 +13,8 @@ from click.testing import CliRunner
 import synod
 from replica.cli.md.attempts import attempts
 from replica.metadata import InvalidValue, NotFound, WrongState, fluent
+from replica.metadata.attempts import notes as attempt_notes
 from replica.metadata.check import check
-from replica.metadata.tracking import attempt_notes
 from tests.unit.metadata.flaky import Flaky
 
 from .test_media import log_shade, shades

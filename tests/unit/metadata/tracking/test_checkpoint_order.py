@@ -15,8 +15,9 @@ from replica.console.artifacts.tree import FileTree, Mount
 from replica.metadata.assets.file_tree import to_layer
 from replica.metadata.mlflow.store import MlflowStore
 from replica.metadata.model import now_ms
-from replica.metadata.tracking import flusher, late_models, recorder, uploader
-from replica.metadata.tracking.recovery import spooled_runs, upload_run
+from replica.metadata.tracking import recorder
+from replica.metadata.tracking.upload import flusher, late_models, uploader
+from replica.metadata.tracking.upload.recovery import spooled_runs, upload_run
 from replica.metadata.transfer.exporter import export
 from replica.metadata.transfer.importer import import_records
 from tests.support.trainings import TIMEOUT_S

@@ -10,7 +10,7 @@ import pytest
 import synod
 from replica.metadata.objects.params import flatten
 from replica.metadata.tracking import recorder
-from replica.metadata.tracking.recovery import spooled_runs, upload_run
+from replica.metadata.tracking.upload.recovery import spooled_runs, upload_run
 from tests.support.local_store import lasting_tmp_path  # noqa: F401 - a fixture
 from tests.support.trainings import stop_local_replica
 

@@ -7,7 +7,7 @@ import pytest
 
 from replica.client.errors import Closed, LeaseUnknown, Unavailable
 from replica.metadata import RunLost
-from replica.metadata.tracking import heartbeat
+from replica.metadata.tracking.processes import heartbeat
 
 TTL_S = 0.03
 

@@ -11,10 +11,10 @@ import pytest
 from replica.client import connect_async
 from replica.metadata import AlreadyExists, AsyncMetadata, InvalidValue, NotFound, RunLost, UnitTooLarge, WrongState
 from replica.metadata.objects.params import flatten
-from replica.metadata.tracking import progress
-from replica.metadata.tracking.files import fetch_files
-from replica.metadata.tracking.provenance import command_line
-from replica.metadata.tracking.recovery import spooled_runs, upload_run
+from replica.metadata.tracking.artifacts import progress
+from replica.metadata.tracking.artifacts.files import fetch_files
+from replica.metadata.tracking.capture.provenance import command_line
+from replica.metadata.tracking.upload.recovery import spooled_runs, upload_run
 
 # ruff: noqa: PT012
 

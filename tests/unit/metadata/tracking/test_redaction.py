@@ -9,8 +9,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import synod
+from replica.metadata.tracking.capture.redaction import redact
 from replica.metadata.tracking.recorder import validate_params
-from replica.metadata.tracking.redaction import redact
 
 SECRET_NAMES = """hf_token HF_TOKEN hfToken token use_auth_token hub_token tokenizer.token wandb.api_key OPENAI_API_KEY
 APIKey aws_secret_access_key client-secret db.password PGPASSWORD private_key headers.Authorization api_key_2

@@ -16,15 +16,15 @@ import synod
 from replica.cli.md import space
 from replica.cli.md.tracking import sync
 from replica.metadata import InvalidValue, NotFound, RunLost, WrongState, fluent
+from replica.metadata.attempts import starter as attempts
 from replica.metadata.check import check
 from replica.metadata.errors import AttemptNotStarted
-from replica.metadata.lifecycle import attempts
 from replica.metadata.model import DELETED_PROPERTY, now_ms
 from replica.metadata.storage.keys import Keys
-from replica.metadata.tracking import owner, ranks, worker
-from replica.metadata.tracking.launch import detect_launch
-from replica.metadata.tracking.recovery import spooled_runs, upload_run
-from replica.metadata.tracking.spool import Liveness, Log
+from replica.metadata.tracking.processes import owner, ranks, worker
+from replica.metadata.tracking.processes.launch import detect_launch
+from replica.metadata.tracking.spooling.spool import Liveness, Log
+from replica.metadata.tracking.upload.recovery import spooled_runs, upload_run
 from tests.support.local_store import lasting_tmp_path  # noqa: F401 - a fixture
 from tests.support.trainings import TIMEOUT_S, stop_local_replica
 from tests.unit.metadata.flaky import Flaky

@@ -12,13 +12,13 @@ import synod
 from replica.cli import main
 from replica.client.errors import WrongCluster
 from replica.metadata import AsyncMetadata
+from replica.metadata.attempts.rollback import PREVIOUS_ID_TAG
 from replica.metadata.check import check
-from replica.metadata.lifecycle.rollback import PREVIOUS_ID_TAG
 from replica.metadata.storage import artifact_root
-from replica.metadata.tracking import spool
-from replica.metadata.tracking.losses import GAP_TAG
-from replica.metadata.tracking.records import Input
-from replica.metadata.tracking.recovery import spooled_runs, upload_run
+from replica.metadata.tracking.spooling import spool
+from replica.metadata.tracking.spooling.records import Input
+from replica.metadata.tracking.upload.losses import GAP_TAG
+from replica.metadata.tracking.upload.recovery import spooled_runs, upload_run
 from tests.integration.console.support import served
 from tests.support.releases import released_sources, run_cli, with_each_older_client
 from tests.support.restores import restorable_store

@@ -131,8 +131,8 @@ def test_gc_spares_a_run_that_an_earlier_release_resumed_after_its_deletion(lab,
 def test_gc_spares_a_run_that_was_resumed_without_a_record_of_the_attempt(lab, monkeypatch, is_deleted_first):
     """As by ``md.resume`` of 0.4.0, which also leaves the mark."""
     (failed := lab.start(key=None)).finish(PREEMPTED)
-    monkeypatch.setattr("replica.metadata.lifecycle.attempts.AttemptStarter._put", lambda *_: None)
-    monkeypatch.setattr("replica.metadata.lifecycle.resume.revive", lambda _, __, run, ___: asyncio.sleep(0, run))
+    monkeypatch.setattr("replica.metadata.attempts.starter.AttemptStarter._put", lambda *_: None)
+    monkeypatch.setattr("replica.metadata.attempts.resume.revive", lambda _, __, run, ___: asyncio.sleep(0, run))
     if is_deleted_first:
         delete(lab, "run")
     with lab.md.resume(failed.id, step=0):

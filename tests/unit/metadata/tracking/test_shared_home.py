@@ -25,9 +25,9 @@ from replica.client.session.connection import Connection
 from replica.file_locks import best_effort_lock
 from replica.metadata.lifecycle.records import Begin, End, Header
 from replica.metadata.tracking import local
-from replica.metadata.tracking.records import Points
-from replica.metadata.tracking.recovery import spooled_runs, upload_run
-from replica.metadata.tracking.spool import LogWriter
+from replica.metadata.tracking.spooling.records import Points
+from replica.metadata.tracking.spooling.spool import LogWriter
+from replica.metadata.tracking.upload.recovery import spooled_runs, upload_run
 from replica.node.process.preflight import warn_of_shared_file_system
 from replica.ownership import mounts, process
 from replica.ownership.directory_lock import DirectoryLock, DirectoryOwned

@@ -15,10 +15,10 @@ from replica.metadata import AsyncMetadata
 from replica.metadata.check import check
 from replica.metadata.lifecycle.records import FORMATS, MEDIA_FORMAT, RETENTION_FORMAT, Begin, End, Header, OutputSpec
 from replica.metadata.metrics.chunks import pack_chunks
-from replica.metadata.tracking import spool
-from replica.metadata.tracking.records import Cursor, Params, Points, Tags
-from replica.metadata.tracking.recovery import spooled_runs, upload_run
-from replica.metadata.tracking.spool import Log, LogWriter
+from replica.metadata.tracking.spooling import spool
+from replica.metadata.tracking.spooling.records import Cursor, Params, Points, Tags
+from replica.metadata.tracking.spooling.spool import Log, LogWriter
+from replica.metadata.tracking.upload.recovery import spooled_runs, upload_run
 from tests.unit.metadata.flaky import Flaky
 
 HEADER = Header(
@@ -79,7 +79,7 @@ def test_a_log_that_is_cut_or_corrupted_anywhere_yields_only_what_was_written(tm
 def test_a_full_spool_drops_and_counts_points_but_keeps_the_result(lab, monkeypatch, caplog):
     monkeypatch.setattr(spool, "SEGMENT_BYTES", 300)
     monkeypatch.setattr(spool, "DISK_BYTES_MAX", 900)
-    monkeypatch.setattr("replica.metadata.tracking.owner.UPLOAD_EVERY_S", 600)
+    monkeypatch.setattr("replica.metadata.tracking.processes.owner.UPLOAD_EVERY_S", 600)
     with lab.execution("Train") as run:
         for step in range(100):
             run.log(step, {"loss": 1.0})

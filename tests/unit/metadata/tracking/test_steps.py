@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 from replica.metadata import InvalidValue, WrongState
-from replica.metadata.tracking import system_metrics
+from replica.metadata.tracking.capture import system_metrics
 from tests.support.trainings import wait_until
 
 

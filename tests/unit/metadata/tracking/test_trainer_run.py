@@ -14,7 +14,9 @@ import synod
 from replica.integrations import folds, trainer_run
 from replica.integrations.trainer_run import RunOptions, TrainerRun
 from replica.metadata import RunLost, WrongState
-from replica.metadata.tracking import flusher, owner, recorder
+from replica.metadata.tracking import recorder
+from replica.metadata.tracking.processes import owner
+from replica.metadata.tracking.upload import flusher
 from tests.unit.metadata.tracking.test_requeue import PREEMPTED, job, local_store  # noqa: F401 - fixtures
 
 # ruff: noqa: F811

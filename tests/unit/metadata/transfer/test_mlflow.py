@@ -12,7 +12,7 @@ import pytest
 from replica.client.errors import Unavailable
 from replica.metadata import AsyncMetadata
 from replica.metadata.mlflow import MlflowError, MlflowStore
-from replica.metadata.tracking.files import fetch_files
+from replica.metadata.tracking.artifacts.files import fetch_files
 from replica.metadata.transfer import TransferFileError, import_records
 from replica.metadata.transfer.from_mlflow import read_mlflow
 from replica.metadata.transfer.records import AliasRecord, EdgeRecord, Header, ObjectRecord, PointsRecord, TypeRecord

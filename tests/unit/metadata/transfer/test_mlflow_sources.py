@@ -10,7 +10,7 @@ import pytest
 from click.testing import CliRunner
 
 from replica.cli import main
-from replica.metadata.tracking.files import fetch_files
+from replica.metadata.tracking.artifacts.files import fetch_files
 from replica.metadata.transfer import TransferFileError
 from replica.metadata.transfer.from_mlflow import read_mlflow
 from replica.metadata.transfer.mlflow.job import ImportJob

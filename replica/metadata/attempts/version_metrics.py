@@ -1,0 +1,278 @@
+"""The steps and metrics of model versions.
+
+`Run.log_model` records both. A version from MLflow's API or an earlier release has neither, and a process may not know
+the metrics. They are then read from the run's curves: at the version's step, or else at the time when it was logged.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import re
+from bisect import bisect_left
+from collections.abc import Collection, Sequence
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from replica.metadata.arguments import as_text, id_of
+from replica.metadata.assets.file_tree import is_within
+from replica.metadata.assets.ordering import sort_outputs
+from replica.metadata.attempts.records import NO_FENCE, read_attempts
+from replica.metadata.backend import Backend
+from replica.metadata.batching import map_concurrently
+from replica.metadata.errors import InvalidValue
+from replica.metadata.metrics.names import is_system_metric
+from replica.metadata.metrics.summaries import WriterSummary, merge_summaries
+from replica.metadata.model import (
+    DETAILS_PROPERTY,
+    LOGGED_MODEL_TYPE,
+    MODEL_TYPE,
+    PURGED,
+    RUNNING,
+    Artifact,
+    Execution,
+    Point,
+    Ref,
+    asset_name_of,
+    end_time_of,
+)
+from replica.metadata.storage.keys import EdgeCode, trailing_id
+
+METRICS_SHOWN: Final = 4
+"""Metrics in a table of versions."""
+
+_EVALUATION: Final = re.compile(r"(?:^|[\W_])(?:val|valid|validation|eval|test)(?:$|[\W_])", re.IGNORECASE)
+
+
+class _Moment(NamedTuple):
+    """Where in its run a version was logged. The time counts only if the step is unknown, and is 0 if unknown too."""
+
+    step: int | None
+    time_ms: int
+    metrics: dict[str, float]
+    """Those that MLflow's client has logged for the model itself."""
+
+    def follows(self, end: WriterSummary) -> bool:
+        """Return True if a metric had its last point by then."""
+        return 0 < end.time_ms <= self.time_ms if self.step is None else end.step <= self.step
+
+
+class VersionMetrics:
+    """Reads versions with their steps and metrics."""
+
+    def __init__(self, backend: Backend) -> None:
+        self._backend, self._db, self._keys = backend, backend.db, backend.keys
+
+    async def model_versions(
+        self, name: str | None = None, *, run: Ref | None = None, order_by: str | None = None, at: int | None = None
+    ) -> list[Artifact]:
+        """Return the versions of a model, of a run, or of both, with their ``step`` and ``metrics``; no purged ones.
+
+        Args:
+            order_by: ``metrics.NAME``, ``step`` or ``version``, descending after ``-``; by default the oldest is first.
+                Versions without a number there come last, and of equal ones the older comes first.
+
+        Raises:
+            NotFound: there is no such model or run.
+            InvalidValue: there are versions, but none has the metric to order by.
+        """
+        backend, revision = self._backend, await self._db.at(at)
+        if run is not None:
+            await backend.types.expect_kind(id_of(run), "execution")
+            await backend.reader.get(run, at=revision)
+            outputs = sort_outputs(await backend.reader.neighbours(run, EdgeCode.OUTPUTS, revision, Artifact))
+            found = [output for output in outputs if name in {None, asset_name_of(output)}]
+        elif name is not None:
+            found = await backend.assets.versions(name, at=revision)
+        else:
+            raise InvalidValue("name a model, or give run=")
+        found = [each for each in found if each.type == MODEL_TYPE and each.version and each.state != PURGED]
+        versions = await self.complete(found, revision)
+        if order_by is None:
+            return versions
+        metric = ordered_metric(order_by)
+        known = sorted({each for version in versions for each in version.metrics})
+        if versions and metric and metric not in known:
+            raise InvalidValue(f"no version has the metric {metric!r}; they have {', '.join(known[:20]) or 'none'}")
+        return sort_versions(versions, order_by)
+
+    async def complete(
+        self, versions: Sequence[Artifact], revision: int, names: Collection[str] | None = None
+    ) -> list[Artifact]:
+        """Derive the step and the metrics, or only the named ones, of the versions that have no recorded metrics."""
+        completed = {version.id: version for version in versions}
+        lacking = [version for version in versions if not version.metrics]
+        prefixes = [self._keys.edges_of(version.id, EdgeCode.PRODUCERS) for version in lacking]
+        by_run: dict[int, list[Artifact]] = {}
+        for version, edges in zip(lacking, await self._db.fetch_prefixes(prefixes, revision), strict=True):
+            completed[version.id] = replace(version, step=_stated_step(version))
+            if edges:
+                by_run.setdefault(trailing_id(edges[0].key), []).append(completed[version.id])
+        runs = [run for run in await self._backend.reader.read_stored(by_run, revision) if isinstance(run, Execution)]
+        for derived in await map_concurrently(lambda run: self._derive(run, by_run[run.id], revision, names), runs):
+            completed |= {version.id: version for version in derived}
+        return list(completed.values())
+
+    async def _derive(
+        self, run: Execution, versions: Sequence[Artifact], revision: int, names: Collection[str] | None
+    ) -> list[Artifact]:
+        backend, outputs = self._backend, []
+        if any(DETAILS_PROPERTY in version.custom for version in versions):
+            outputs = await backend.reader.neighbours(run, EdgeCode.OUTPUTS, revision, Artifact)
+        moments, attempts, logged, (summaries,) = await asyncio.gather(
+            map_concurrently(lambda version: self._read_moment(run, version, outputs, revision), versions),
+            read_attempts(backend, run.id, revision),
+            backend.points.metric_names(run, at=revision),
+            backend.summaries.read([run.id], names, revision),
+        )
+        ends: dict[str, WriterSummary] = {}
+        for summary in summaries:
+            ends[summary.name] = merge_summaries(ends.get(summary.name, summary), summary)
+        wanted = [name for name in logged if (names is None or name in names) and not _is_system(name)]
+        columns = await map_concurrently(
+            lambda name: self._read_points(run.id, name, ends.get(name), moments, revision), wanted
+        )
+        derived = []
+        for index, (version, moment) in enumerate(zip(versions, moments, strict=True)):
+            points = {name: column[index] for name, column in zip(wanted, columns, strict=True) if index in column}
+            step = moment.step
+            if step is None:
+                step = max((point.step for point in points.values()), default=None)
+            since_ms = version.position.attempt_ms if version.position else moment.time_ms
+            later = [each for each in attempts if each.time_ms > since_ms and each.fence != NO_FENCE]
+            cuts = [each.step for each in later if each.step is not None]
+            # After a resume from an earlier step, the curves are no longer those that led to this version.
+            if cuts and (moment.step is None or min(cuts) < max(moment.step, 1)):
+                step, points = moment.step, {}
+            metrics = {name: point.value for name, point in points.items()} | moment.metrics
+            derived.append(replace(version, step=step, metrics=metrics))
+        return derived
+
+    async def _read_moment(
+        self, run: Execution, version: Artifact, outputs: Sequence[Artifact], revision: int
+    ) -> _Moment:
+        if version.position is not None:
+            return _Moment(version.step, version.position.time_ms, {})
+        if DETAILS_PROPERTY in version.custom:  # MLflow's client registers what the run has logged before
+            sources = await self._backend.reader.neighbours(version, EdgeCode.DEPENDENCIES, revision, Artifact)
+            directory = version.uri.rstrip("/")
+            sources += [each for each in outputs if directory and not each.asset and is_within(each.uri, directory)]
+            for source in sources:
+                if source.type == LOGGED_MODEL_TYPE:
+                    return await self._read_logged_model(run.id, source, revision)
+            if sources:
+                logged_ms = max(each.update_time_ms for each in sources)
+                return _Moment(version.step, min(logged_ms, version.create_time_ms), {})
+        # A version that arrived after the end of its run, as from a spool, may have been logged at any time.
+        was_live = run.state == RUNNING or version.create_time_ms <= (end_time_of(run) or 0)
+        return _Moment(version.step, version.create_time_ms if was_live or version.step is not None else 0, {})
+
+    async def _read_logged_model(self, run: int, model: Artifact, revision: int) -> _Moment:
+        edge, (summaries,) = await asyncio.gather(
+            self._db.get_key(self._keys.edge_at(run, EdgeCode.OUTPUTS, model.id), revision),
+            self._backend.summaries.read([model.id], None, revision),
+        )
+        step = output_step(edge.value.decode()) if edge else 0
+        # Step 0 is the client's default, for which it also attributes the run's first points to the model.
+        own = [each for each in summaries if step or each.step or each.time_ms >= model.create_time_ms]
+        own.sort(key=lambda each: (each.step, each.time_ms))
+        metrics = {each.name.partition(' ["')[0]: each.last for each in own}  # without the name of a data set
+        step = step or max((each.step for each in own), default=0)
+        return _Moment(step or None, model.create_time_ms, metrics)
+
+    async def _read_points(
+        self, run: int, name: str, end: WriterSummary | None, moments: Sequence[_Moment], revision: int
+    ) -> dict[int, Point]:
+        """Return a metric's last point up to each moment that has one, by index, in one pass over its curve."""
+        known = {at: each for at, each in enumerate(moments) if each.step is not None or each.time_ms}
+        if end is not None and all(each.follows(end) for each in known.values()):
+            return dict.fromkeys(known, Point(end.step, end.last))  # as for a final model, which needs no curve
+        by_step = _LastPoints({at: each.step for at, each in enumerate(moments) if each.step is not None})
+        by_time = _LastPoints({at: each.time_ms for at, each in enumerate(moments) if each.step is None})
+        async for batch in self._backend.series.batches(run, name, revision):
+            for point in batch:
+                by_step.add(point.step, point)
+                if point.time_ms:
+                    by_time.add(point.time_ms, point)
+        return by_step.result() | by_time.result()
+
+
+class _LastPoints:
+    """For each of several bounds, the point with the highest step among those whose key does not exceed it."""
+
+    def __init__(self, bounds: dict[int, int]) -> None:
+        self._indexes = sorted(bounds, key=bounds.__getitem__)
+        self._bounds = sorted(bounds.values())
+        self._by_interval: dict[int, Point] = {}
+
+    def add(self, key: int, point: Point) -> None:
+        """Add a point. Points come in the order of their steps."""
+        self._by_interval[bisect_left(self._bounds, key)] = point
+
+    def result(self) -> dict[int, Point]:
+        found: dict[int, Point] = {}
+        last = None
+        for interval, index in enumerate(self._indexes):
+            point = self._by_interval.get(interval)
+            if point is not None and (last is None or point.step >= last.step):
+                last = point
+            if last is not None:
+                found[index] = last
+        return found
+
+
+def ordered_metric(order_by: str) -> str:
+    """Return the metric that an order of versions names, if any. Raises `InvalidValue` for an unknown field."""
+    field = as_text("an order", order_by).removeprefix("-")
+    if field in {"step", "version"}:
+        return ""
+    namespace, _, name = field.partition(".")
+    if namespace != "metrics" or not name:
+        raise InvalidValue(f"cannot order versions by {field!r}; available: metrics.NAME, step, version")
+    is_quoted = len(name) > 2 and name[0] == name[-1] and name[0] in '`"'
+    return name[1:-1] if is_quoted else name
+
+
+def rank_metrics(names: set[str], sorted_by: str) -> list[str]:
+    """Put first the metrics by which one chooses a version. The one to sort by is among those that are shown."""
+    ranked = sorted(names, key=lambda name: (not _EVALUATION.search(name), len(name), name))
+    if sorted_by and sorted_by not in ranked[:METRICS_SHOWN]:
+        return [sorted_by, *(name for name in ranked if name != sorted_by)]
+    return ranked
+
+
+def sort_versions(versions: Sequence[Artifact], order_by: str) -> list[Artifact]:
+    """Sort versions as `VersionMetrics.model_versions` describes."""
+    metric, sign = ordered_metric(order_by), -1 if order_by.startswith("-") else 1
+
+    def key(version: Artifact) -> tuple[bool, float]:
+        value: float | None = int(version.version)
+        if metric:
+            value = version.metrics.get(metric)
+        elif order_by.endswith("step"):
+            value = version.step
+        return (True, 0) if value is None or math.isnan(value) else (False, sign * value)
+
+    return sorted(versions, key=key)
+
+
+def _stated_step(version: Artifact) -> int | None:
+    """Return the recorded step, or else the property in which the framework loggers have always stated it."""
+    stated = version.custom.get("step")
+    return stated if version.step is None and type(stated) is int else version.step
+
+
+def _is_system(name: str) -> bool:
+    return is_system_metric(name) or name.startswith("system/")  # MLflow's
+
+
+def output_role(step: int) -> str:
+    """Return the role of the edge from a run to a model that it logged at a step."""
+    return f"model at step {step}" if step else "model"
+
+
+def output_step(role: str) -> int:
+    """Return the step of an output edge: the inverse of `output_role`."""
+    match = re.fullmatch(r"model at step (-?[0-9]{1,19})", role)
+    return int(match.group(1)) if match else 0

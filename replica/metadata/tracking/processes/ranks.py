@@ -1,0 +1,162 @@
+"""The other ranks of a job, which join the attempt of their rank 0 as workers and share its fencing token.
+
+A rank finds the attempt by the name of its launch. Some launchers repeat that name, so each rank also claims its number
+in the attempt. If another process has claimed it, that attempt is an earlier one, and the rank waits for the next.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from typing import Final
+
+from replica.client.errors import Indefinite, Overloaded, StorageFull, Unavailable
+from replica.metadata.attempts.creation import record_spool
+from replica.metadata.attempts.key_lookup import find_run, find_target
+from replica.metadata.attempts.records import StoredAttempt, read_attempts, restarts_since
+from replica.metadata.attempts.resume import already_complete
+from replica.metadata.attempts.starter import bind_header
+from replica.metadata.backend import Backend
+from replica.metadata.errors import AttemptNotStarted, InvalidValue, resumed_elsewhere
+from replica.metadata.lifecycle.records import KEY_TAG, Attempt, Header
+from replica.metadata.model import COMPLETE, RUNNING, Execution
+from replica.metadata.storage.transaction import TransactionBuilder
+from replica.metadata.tracking.processes.launch import same_launch
+from replica.metadata.tracking.settings import logger
+from replica.platforms import now
+
+RANK_TAG: Final = "synod.rank"
+"""The rank that started a run without a key. Unless that is 0, any rank resumes the run as its owner."""
+
+JOIN_TIMEOUT_S: Final = 15.0
+"""How long the start of a rank waits for rank 0. It then spools, and joins in the background."""
+
+RESUME_TIMEOUT_S: Final = 30.0
+"""How long a rank waits for rank 0 before it resumes a run itself, unless the run is known to be rank 0's."""
+
+POLL_FIRST_S: Final = 0.05
+POLL_MAX_S: Final = 1.0
+
+
+async def is_worker(backend: Backend, attempt: Attempt) -> bool:
+    """Return True if a process joins the attempt of rank 0, instead of resuming the run itself."""
+    if not attempt.launch.rank or not isinstance(attempt.run, int):
+        return attempt.launch.rank != 0
+    tags = (await backend.tags.tags_at([attempt.run], await backend.db.revision()))[attempt.run]
+    if RANK_TAG in tags:
+        return tags[RANK_TAG] == "0"
+    if attempt.launch.explicit or KEY_TAG in tags or await _wait_for_rank_0(backend, attempt):
+        return True
+    logger.warning(
+        "rank 0 has not resumed run %s, so rank %s does. To skip the wait, pass rank=0; to keep waiting, its own rank",
+        attempt.run,
+        attempt.launch.rank,
+    )
+    return False
+
+
+async def _wait_for_rank_0(backend: Backend, attempt: Attempt) -> bool:
+    """Return True once rank 0 of this launch has begun to resume the run, or False after a timeout."""
+    deadline, pause_s = now() + RESUME_TIMEOUT_S, POLL_FIRST_S
+    while True:
+        run, revision = await find_run(backend, attempt.run)
+        if not isinstance(run, Execution) or (run.state == COMPLETE and not attempt.reopen):
+            return True  # `join_attempt` decides, and has the errors
+        for latest in (await read_attempts(backend, run.id, revision))[-1:]:
+            is_current = same_launch(attempt.launch, latest.launch) and (attempt.launch.unique or run.state == RUNNING)
+            if not latest.launch.rank and (is_current or restarts_since(attempt.launch, latest.launch) < 0):
+                return True
+        if now() >= deadline:
+            return False
+        await asyncio.sleep(pause_s)
+        pause_s = min(2 * pause_s, POLL_MAX_S)
+
+
+async def wait_to_join(backend: Backend, header: Header) -> Header:
+    """Like `join_attempt`, but wait for rank 0 and the store. After a timeout, warn and return the header as it is."""
+    pause_s, reason = POLL_FIRST_S, f"no answer from {header.url}"
+    try:
+        async with asyncio.timeout(JOIN_TIMEOUT_S):
+            while True:
+                try:
+                    return await join_attempt(backend, header)
+                except (AttemptNotStarted, Unavailable, Indefinite, Overloaded, StorageFull) as error:
+                    reason = error.reason
+                await asyncio.sleep(pause_s)
+                pause_s = min(2 * pause_s, POLL_MAX_S)
+    except TimeoutError:
+        logger.warning("this rank spools what it logs until it can join its run: %s", reason)
+        return header
+
+
+async def join_attempt(backend: Backend, header: Header, *, replay: bool = False) -> Header:
+    """Return a rank's header with the run's id and its attempt's fencing token, which may be stale. Idempotent.
+
+    Args:
+        replay: the rank's process is gone, so its attempt need not be running.
+
+    Raises:
+        AttemptNotStarted: try again later.
+        RunLost: the job has been restarted since this process was.
+        WrongState: the run is complete, so rank 0 is refused too.
+    """
+    attempt = header.attempt
+    assert attempt is not None
+    rank = attempt.launch.rank
+    not_started = AttemptNotStarted(
+        f"rank 0 has not started the attempt of rank {rank}. If this process trains on its own, pass rank=0"
+    )
+    run = (await find_target(backend, header, joining=True)).run
+    if run is None:
+        raise not_started
+    if not isinstance(run, Execution):
+        raise InvalidValue(f"{run.label} is not an execution")
+    prefix, claim_key = backend.keys.rank_claims(run.id, rank), partial(backend.keys.rank_claim, run.id, rank)
+
+    async def claim(txn: TransactionBuilder) -> StoredAttempt:
+        await txn.require_object(backend.keys, run.id)
+        claims = {item.key: item.value.decode() for item in await txn.get_prefix(prefix)}
+        attempts = await read_attempts(backend, run.id, txn.revision)
+        for stored in attempts:
+            is_own = header.key == stored.key and stored.fence is not None
+            if is_own or header.key == claims.get(claim_key(stored.key)):
+                return stored
+        candidates = attempts if replay else _joinable(attempt, run, attempts)
+        unclaimed = [stored for stored in candidates if claim_key(stored.key) not in claims]
+        chosen = _choose(attempt, unclaimed, replay=replay)
+        if chosen is not None and (chosen.fence is not None or replay):
+            txn.put(claim_key(chosen.key), header.key.encode())
+            if replay:
+                record_spool(backend, header.key, txn, run.id)
+            return chosen
+        if replay:
+            raise not_started
+        if attempts and restarts_since(attempt.launch, attempts[-1].launch) < 0:
+            raise resumed_elsewhere(run.id)
+        if run.state != COMPLETE or attempt.reopen:
+            raise not_started
+        # From step 0, rank 0 creates a new run instead of resuming one of another experiment or parent.
+        if attempt.step == 0 and (await find_target(backend, header)).run is None:
+            raise not_started
+        raise already_complete(run)
+
+    await backend.files.identity.ensure()
+    return bind_header(backend, header, run, await backend.db.transact("join attempt", claim, reading=True))
+
+
+def _joinable(attempt: Attempt, run: Execution, attempts: list[StoredAttempt]) -> list[StoredAttempt]:
+    """Return the attempts of rank 0 that a live worker may join: only the last, unless its launch is unique."""
+    candidates = attempts
+    if not attempt.launch.unique:
+        candidates = attempts[-1:] if run.state in {RUNNING, COMPLETE} else []
+        if run.state == COMPLETE and attempt.reopen:  # an earlier job step may have completed it
+            candidates = [stored for stored in candidates if stored.launch.name == attempt.launch.name]
+    return [stored for stored in candidates if not stored.launch.rank]
+
+
+def _choose(attempt: Attempt, unclaimed: list[StoredAttempt], *, replay: bool) -> StoredAttempt | None:
+    matches = [stored for stored in unclaimed if same_launch(attempt.launch, stored.launch)]
+    matches = [stored for stored in matches if stored.launch.name == attempt.launch.name] or matches
+    if replay:
+        return min(matches, key=lambda stored: abs(stored.time_ms - attempt.time_ms), default=None)
+    return matches[-1] if matches else None

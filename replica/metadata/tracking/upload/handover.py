@@ -1,0 +1,106 @@
+"""The upload of what a run's earlier processes have left in the spool, before a resume fences them out."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+from replica.client.errors import Indefinite, Unavailable
+from replica.metadata.attempts.key_lookup import find_target
+from replica.metadata.backend import Backend
+from replica.metadata.lifecycle.records import Header
+from replica.metadata.tracking.processes.independent import resumes_by_id
+from replica.metadata.tracking.processes.launch import same_launch
+from replica.metadata.tracking.settings import logger
+from replica.metadata.tracking.spooling.spool import logs_in
+from replica.metadata.tracking.upload.recovery import SpooledRun, spooled_runs, upload_run
+from replica.ownership.process import Liveness
+
+STARTING_MS: Final = 60_000
+"""How long a process on another host, whose attempt has not reached the store, is presumed to be alive."""
+
+
+async def recover_attempts(
+    backend: Backend,
+    own: Header,
+    storage_options: Mapping[str, Any] | None,
+    progress: Callable[[], None] = lambda: None,
+    *,
+    connected: bool = True,
+) -> None:
+    """Upload the spools of the processes before ``own``. Raises `Unavailable` or `Indefinite`; other problems warn.
+
+    ``connected`` says that ``own`` is starting now, so that every process which has ended precedes it.
+    """
+    earlier = [
+        (spooled, header) for spooled, header in _spools(own) if _may_precede(spooled, header, own, connected=connected)
+    ]
+    if not earlier:
+        return
+    run = (await find_target(backend, own)).run
+    for spooled, header in earlier:
+        progress()
+        if header.id and (run is None or (header.id, header.created_ms) != (run.id, run.create_time_ms)):
+            continue
+        if spooled.status in {"running", "unknown"}:
+            # A straggler, or a process that died on another host: normal for a requeued job. Its logs stay.
+            spooled.status, spooled.superseded, spooled.problems = "unknown", True, []
+        await upload_run(backend, spooled, storage_options=storage_options, on_transfer=progress)
+        for problem in spooled.problems:
+            logger.warning("%s: %s", spooled.directory, problem)
+
+
+def _may_precede(spooled: SpooledRun, header: Header, own: Header, *, connected: bool) -> bool:
+    if header.key == own.key:
+        return False
+    if header.id:
+        return isinstance(own.ref, str) or header.id == own.ref
+    attempt = header.attempt
+    if attempt is None or own.attempt is None or (header.url, header.ref) != (own.url, own.ref):
+        return False
+    if connected and spooled.status == "waiting":
+        return True
+    is_recent = own.attempt.time_ms - attempt.time_ms < STARTING_MS
+    is_starting = spooled.status == "running" or (spooled.status == "unknown" and is_recent)
+    if is_starting and header.begin is not None and header.begin.fork is not None and header.begin.fork.fallback_key:
+        return False  # another job from the same run's checkpoint: uploaded without its lease, it would look dead
+    waits_for_own = same_launch(attempt.launch, own.attempt.launch) and spooled.status in {"running", "unknown"}
+    return not (attempt.launch.rank and waits_for_own) and attempt.time_ms < own.attempt.time_ms
+
+
+async def upload_own_attempts(backend: Backend, own: Header, storage_options: Mapping[str, Any] | None) -> int:
+    """Upload the spools of an independent task, oldest first. Returns the run's id, or 0 if its own spool stays."""
+    identity = 0
+    with suppress(Unavailable, Indefinite, OSError):  # the worker has warned that its spool stays
+        if by_id := resumes_by_id(own):
+            await recover_attempts(backend, own, storage_options, connected=False)
+        for spooled, header in _spools(own):
+            if header.key == own.key or (not by_id and (header.url, header.ref) == (own.url, own.ref)):
+                if header.attempt is None or not header.attempt.launch.rank:
+                    return 0
+                await upload_run(backend, spooled, storage_options=storage_options, independent=True)
+                if header.key == own.key and spooled.status == "uploaded":
+                    identity = spooled.id
+    if identity:
+        logger.warning("no rank 0 came, so the spool was uploaded to run %s. Pass rank=0 to log it live", identity)
+    return identity
+
+
+def find_live_spool(own: Header) -> tuple[Header, Path] | None:
+    """Return the header and the directory of a live process on this host that has the run and the rank of ``own``."""
+    for spooled, header in _spools(own):
+        refs = header.id, header.attempt and header.attempt.run
+        same_rank = header.attempt is None or own.attempt is None or header.attempt.launch == own.attempt.launch
+        is_alive = any(log.liveness() is Liveness.ALIVE for log in logs_in(spooled.directory))
+        if header.url == own.url and own.ref in refs and same_rank and is_alive:
+            return header, spooled.directory
+    return None
+
+
+def _spools(own: Header) -> list[tuple[SpooledRun, Header]]:
+    """Return this user's spools with the prefix of ``own``, in upload order."""
+    with suppress(OSError):
+        return [(each, each.header) for each in spooled_runs() if each.header and each.header.prefix == own.prefix]
+    return []

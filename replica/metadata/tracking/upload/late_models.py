@@ -1,0 +1,225 @@
+"""Registers the files and models of a spool, which may arrive after newer ones or later changes of their aliases.
+
+A late model moves an alias unless a later `AliasChange` has arrived first. Versions are numbered on arrival, so it does
+become ``latest``. Both cases are reported. So is a protected alias, which only a maintainer's live run moves.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Callable
+from typing import Any, Final
+
+import msgspec
+
+from replica.metadata.assets.aliases import decode_change, decode_stamp
+from replica.metadata.assets.ordering import AliasChange, Stamp
+from replica.metadata.assets.references import LATEST
+from replica.metadata.attempts.records import StoredAttempt
+from replica.metadata.attempts.version_metrics import VersionMetrics
+from replica.metadata.backend import Backend
+from replica.metadata.errors import WrongState
+from replica.metadata.lifecycle.legacy import guess_alias_change
+from replica.metadata.lifecycle.records import Header
+from replica.metadata.model import MODEL_TYPE, PUBLISHED, Artifact, OutputPosition, now_ms
+from replica.metadata.space.checkpoints import best_index
+from replica.metadata.storage.keys import EdgeCode
+from replica.metadata.storage.pin_records import PointerName
+from replica.metadata.storage.transaction import TransactionBuilder
+from replica.metadata.tracking.spooling.records import LoggedFile
+
+LATE_MS: Final = 5000
+"""A live run's model that has waited longer than this is late for the changes that were made while it waited."""
+
+SPOOL_DIGITS: Final = 8
+"""How much of a spool's key a position and a stamp keep."""
+
+
+class OutputRegistrar:
+    """Registers one run's files and models. With ``replay``, all of them are late."""
+
+    def __init__(self, report: Callable[[str], object], withheld: dict[str, str], *, replay: bool) -> None:
+        self._report, self._replay = report, replay
+        self._uncommitted: dict[str, str] = {}
+        self._notes: dict[str, str] = {}
+        """The last report about each alias or model; empty if there is nothing to report."""
+        self._withheld = withheld
+        """For each alias that was not moved, the external id of the last model that was logged with it."""
+
+    async def write(
+        self, backend: Backend, txn: TransactionBuilder, header: Header, record: LoggedFile, aside: str, **fields: Any
+    ) -> None:
+        """Add a file, or a model's next version, to a transaction. For a model, call `note_committed` if it commits.
+
+        Args:
+            aside: if a later attempt has used the record's name, the name of the file that it becomes instead, so that
+                it is not the latest checkpoint. A model that moves an alias or is the run's best is still a version.
+        """
+        name, run, latest = record.name, header.id, f"{record.name}@{LATEST}"
+        fields |= await self._read_fields(backend, txn, header, record)
+        own, seen = self._own_change(header, record)
+        is_late = self._replay or now_ms() - record.time_ms > LATE_MS
+        changed, newer = set[str](), None
+        if record.model and (record.time_ms or aside) and is_late:
+            changed, newer = await _read_later_changes(backend, txn, record, own, seen)
+        is_released = latest in changed
+        aliases = [alias for alias in record.aliases if alias not in changed and not is_released]
+        refusals = await self._check_protected(backend, txn, record, aliases)
+        aliases = [alias for alias in aliases if alias not in refusals]
+        self._uncommitted = {}
+        is_version = record.model
+        if is_version and aside and not aliases:
+            is_version = await _is_best(backend, run, record, fields.get("position"), txn.revision)
+        if not is_version:
+            await backend.models.write_output(txn, run, aside or name, None, **fields)
+            return
+        fields |= {"stamp": own.stamp, "requested_at": own.requested_at if is_late or own.requested_at else None}
+        version = (await backend.models.write_output(txn, run, name, aliases, **fields)).name
+        self._uncommitted = dict.fromkeys([*record.aliases, latest], "")
+        withheld = [alias for alias in record.aliases if alias not in aliases]
+        self._uncommitted |= _explain_withheld(run, name, version, withheld, refusals, is_released=is_released)
+        if newer and (aside or not await txn.peek(backend.keys.edge_at(run, EdgeCode.OUTPUTS, newer.id))):
+            self._uncommitted[name] = (
+                f"run {run}: {name} and {name}@latest now name this run's model, although it was logged before "
+                f"{newer.name} was registered. To serve a chosen version, use its number or an alias"
+            )
+        elif is_released:
+            self._uncommitted[latest] = (
+                f"run {run}: {name} and {name}@latest now name this run's model, although a model called {name} was "
+                "deleted or renamed after it was logged. Delete this one too if it must not be served"
+            )
+
+    def _own_change(self, header: Header, record: LoggedFile) -> tuple[AliasChange, int]:
+        """Return when a record was logged, and the revision of this store that its process had seen, or 0."""
+        started = header.attempt or header.begin  # release 0.4.0 recorded no time for a model
+        spool = header.key
+        stamp = Stamp(record.time_ms or (started.time_ms if started else header.created_ms), spool[:SPOOL_DIGITS])
+        seen = 0 if self._replay or header.restored_ms else record.revision  # it may be another store's
+        return AliasChange(stamp, seen if record.is_connected else 0), seen
+
+    async def _check_protected(
+        self, backend: Backend, txn: TransactionBuilder, record: LoggedFile, aliases: list[str]
+    ) -> dict[str, str]:
+        """Return why each protected alias stays. A replayed spool may be a writer's, whichever client uploads it."""
+        pins = backend.db.pins
+        protected = [alias for alias in aliases if await pins.is_protected(PointerName.parse(alias), txn.revision)]
+        if not protected:
+            return {}
+        if self._replay or not await pins.is_maintainer():
+            return {alias: f"{alias} is protected and needs a maintainer" for alias in protected}
+        fields = {name: getattr(record, name) for name in ("name", "uri", "digest", "external_id")}
+        try:
+            await backend.pin_guard.copier.copy_files(
+                Artifact(id=0, type=MODEL_TYPE, custom=record.properties, **fields)
+            )
+        except WrongState as error:
+            return dict.fromkeys(protected, error.reason)
+        return {}
+
+    async def _read_fields(
+        self, backend: Backend, txn: TransactionBuilder, header: Header, record: LoggedFile
+    ) -> dict[str, Any]:
+        """Return the position, the step and the metrics of a record's artifact."""
+        if not record.time_ms:
+            return {}
+        attempt, checkpoint = header.attempt, record.checkpoint
+        attempt_ms, rank, spool = 0, attempt.launch.rank if attempt else 0, header.key
+        for key in attempt_keys(backend, header):
+            if item := txn.cached(key) or await txn.peek(key):  # its time never changes, so it needs no condition
+                attempt_ms = msgspec.msgpack.decode(item.value, type=StoredAttempt).time_ms
+        position = OutputPosition(attempt_ms, rank, txn.revision, record.time_ms, spool[:SPOOL_DIGITS], self._replay)
+        step = checkpoint.step
+        if step is not None and checkpoint.relative:
+            step = None if attempt is None or attempt.first_step is None else attempt.first_step + step
+        return {"position": position, "step": step, "metrics": checkpoint.metrics, "is_best": checkpoint.is_best}
+
+    def note_committed(self, record: LoggedFile) -> None:
+        """Note that the last `write` has taken effect. Only a replay defers its reports to `flush`."""
+        for alias in record.aliases:
+            if self._uncommitted.get(alias):
+                self._withheld[alias] = record.external_id
+            else:
+                self._withheld.pop(alias, None)
+        self._notes |= self._uncommitted
+        self._uncommitted = {}
+        if not self._replay:
+            self.flush()
+
+    def is_protected(self, output: Artifact) -> bool:
+        """Return True if ``keep=`` must spare a version, because the user may still move an alias to it."""
+        return output.external_id in self._withheld.values()
+
+    def flush(self) -> None:
+        """Report what the models since the last call have left unchanged or displaced."""
+        notes, self._notes = self._notes, {}
+        for note in filter(None, notes.values()):
+            self._report(note)
+
+
+def attempt_keys(backend: Backend, header: Header) -> list[bytes]:
+    """Return the key of the attempt that a process belongs to, unless no other attempt can precede it."""
+    if header.attempt is not None:
+        return [backend.keys.attempt(header.id, header.attempt.owner)]
+    return [backend.keys.attempt(header.id, header.key)] if header.turn else []
+
+
+async def _is_best(
+    backend: Backend, run: int, record: LoggedFile, position: OutputPosition | None, revision: int
+) -> bool:
+    """Return True if ``best=`` or ``keep_best=`` would spare a late attempt's model among the run's versions."""
+    checkpoint = record.checkpoint
+    if position is None or not (checkpoint.is_best or checkpoint.keep_best):
+        return False
+    versions = await VersionMetrics(backend).model_versions(record.name, run=run, at=revision)
+    earlier = sum(1 for each in versions if each.position and each.position.attempt_ms <= position.attempt_ms)
+    if checkpoint.is_best and not any(version.is_best for version in versions[earlier:]):
+        return True
+    metrics = [version.metrics for version in versions]
+    metrics.insert(earlier, checkpoint.metrics)
+    return any(best_index(metrics, name, direction) == earlier for name, direction in checkpoint.keep_best.items())
+
+
+async def _read_later_changes(
+    backend: Backend, txn: TransactionBuilder, record: LoggedFile, own: AliasChange, seen: int
+) -> tuple[set[str], Artifact | None]:
+    """Return the aliases that were changed after a model was logged, and the latest version if that is newer.
+
+    What was committed up to the revision ``seen`` came before the model, whatever the clocks say.
+    """
+    keys, latest = backend.keys, f"{record.name}@{LATEST}"
+    await txn.prefetch([keys.name_release(record.name), *map(keys.alias_stamp, [*record.aliases, latest])])
+    owner = await txn.get(keys.asset_name(record.name))
+    asset = int(owner.value) if owner else 0
+    changes: list[tuple[str, AliasChange, int]] = []
+    for alias in record.aliases:
+        current, item = await txn.get(keys.alias(alias)), await txn.get(keys.alias_stamp(alias))
+        if item and decode_stamp(item.value).target == (int(current.value) if current else None):
+            changes.append((alias, decode_change(item), item.mod_revision))
+        else:
+            time_ms, revision = await guess_alias_change(backend, txn, asset, alias)
+            changes.append((alias, AliasChange(Stamp(time_ms), 0), revision))
+    if item := await txn.get(keys.alias_stamp(latest)):
+        changes.append((latest, decode_change(item), item.mod_revision))
+    if item := await txn.get(keys.name_release(record.name)):
+        changes.append((latest, AliasChange(Stamp(int(item.value)), item.mod_revision), item.mod_revision))
+    changed = {alias for alias, other, revision in changes if revision > seen and other.follows(own)}
+    newest = await backend.assets.newest(asset, {PUBLISHED}, txn.revision) if asset else None
+    if newest is None or newest.created <= seen:
+        return changed, None
+    logged_ms = newest.position.time_ms if newest.position else newest.create_time_ms
+    return changed, newest if logged_ms > own.stamp.time_ms else None
+
+
+def _explain_withheld(
+    run: int, name: str, version: str | None, aliases: list[str], refusals: dict[str, str], *, is_released: bool
+) -> dict[str, str]:
+    """Return a warning for each alias that was not moved to a new version."""
+    warnings = {}
+    for alias in aliases:
+        change = f"a model called {name} was deleted or renamed" if is_released else f"{alias} was changed"
+        reason = refusals.get(alias, f"{change} after it was logged")
+        warnings[alias] = (
+            f"run {run}: {version} is registered, but {reason}, so the alias stays as it "
+            f"is. To move it: {shlex.join(['synod', 'md', 'alias', alias, version or ''])}"
+        )
+    return warnings

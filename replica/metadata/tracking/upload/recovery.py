@@ -1,0 +1,267 @@
+"""Uploads the runs left in the local spool by offline mode, a store outage or a killed process."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import nullcontext, suppress
+from pathlib import Path
+from typing import Any, Literal
+
+import msgspec
+
+from replica.client.errors import Indefinite, SynodError, Unavailable
+from replica.metadata.backend import Backend
+from replica.metadata.errors import AttemptNotStarted, RunLost, WrongLayout
+from replica.metadata.lifecycle.records import Attempt, End, Header
+from replica.metadata.lifecycle.states import end_run
+from replica.metadata.model import FAILED, LEASE_ENDED, Execution
+from replica.metadata.storage.codec import decode_object
+from replica.metadata.tracking.artifacts.files import UploadFailed
+from replica.metadata.tracking.processes.independent import is_alone, replay_attempt, resumes_by_id
+from replica.metadata.tracking.processes.launch import same_launch
+from replica.metadata.tracking.settings import spool_root
+from replica.metadata.tracking.spooling.log_liveness import recorded_writer
+from replica.metadata.tracking.spooling.records import Cursor, LoggedFile
+from replica.metadata.tracking.spooling.spool import HEADER_FILE, Log, logs_in
+from replica.metadata.tracking.spooling.sync_lock import sync_lock
+from replica.metadata.tracking.upload.losses import predates_restore
+from replica.metadata.tracking.upload.uploader import Uploader
+from replica.ownership.process import Liveness
+
+
+class SpooledRun(msgspec.Struct, kw_only=True):
+    """A run's directory in the spool, and the outcome of its upload."""
+
+    directory: Path
+    header: Header | None = None
+    status: Literal["waiting", "running", "unknown", "uploaded", "failed", "discarded", "deleted"] = "waiting"
+    """``unknown``: a process on another host may still write to it. ``deleted``: its run was, after an upload."""
+    id: int = 0
+    state: str = ""
+    points: int = 0
+    problems: list[str] = []
+    assume_dead: bool = False
+    """The user vouches that the writers which this host cannot check are dead."""
+    superseded: bool = False
+    """A later attempt of its run is ready for upload, and needs this one to go first."""
+
+    @property
+    def uploadable(self) -> bool:
+        """False if the owner runs, or may run and has not reached the store: the run would appear there as failed."""
+        if self.status != "unknown":
+            return self.status == "waiting"
+        owners = [log for log in logs_in(self.directory) if log.kind == "owner"]
+        return bool(self.id) or self.superseded or {self.liveness(log) for log in owners} == {Liveness.DEAD}
+
+    def liveness(self, log: Log) -> Liveness:
+        """Return whether one of the run's logs is still being written."""
+        liveness = log.liveness()
+        if liveness is Liveness.UNKNOWN and (self.assume_dead or _ended_by_earlier_release(log)):
+            return Liveness.DEAD
+        return liveness
+
+    def discard(self) -> None:
+        """Delete the logs that no process is writing."""
+        for log in logs_in(self.directory):
+            if self.liveness(log) is Liveness.DEAD:
+                log.remove()
+                self.status = "discarded"
+
+
+def spooled_runs(paths: Iterable[Path] = (), *, assume_dead: bool = False) -> list[SpooledRun]:
+    """List the runs in spools or run directories, by default in this user's spool; parents before children."""
+    found = []
+    for path in list(paths) or [spool_root()]:
+        headers = (*path.glob(f"*-*/{HEADER_FILE}"), *path.glob(f"*/*-*/{HEADER_FILE}"))
+        found += [
+            _inspect(each, assume_dead=assume_dead) for each in sorted({header.parent.parent for header in headers})
+        ]
+    return _order_attempts(found)
+
+
+def _order_attempts(found: list[SpooledRun]) -> list[SpooledRun]:
+    """Sort runs for upload, and mark the attempts that are superseded."""
+    owners: dict[int | str, list[Attempt]] = {}
+    for run in found:
+        if run.header is not None and (attempt := run.header.attempt) is not None and not attempt.launch.rank:
+            owners.setdefault(attempt.run, []).append(attempt)
+    ordered = sorted(found, key=lambda run: _upload_order(run, owners))
+    resumed: set[int | str] = set()
+    for run in reversed(ordered):
+        if run.header is not None and (attempt := run.header.attempt) is not None:
+            run.superseded = attempt.run in resumed
+            if not attempt.launch.rank and run.uploadable:
+                resumed.add(attempt.run)
+    return ordered
+
+
+def _ended_by_earlier_release(log: Log) -> bool:
+    """Return True if a log without a writer's record ends with the run's result, after which nothing is appended."""
+    last = None
+    if log.kind == "owner" and recorded_writer(log.path) is None:
+        with suppress(OSError):
+            cursor = Cursor(max(log.segments(), default=0), 0)
+            while (batch := log.read(cursor)) is not None:
+                last, cursor = batch.records[-1], Cursor(batch.segment, batch.end)
+    return isinstance(last, End)
+
+
+def _inspect(directory: Path, *, assume_dead: bool = False) -> SpooledRun:
+    run = SpooledRun(directory=directory, assume_dead=assume_dead)
+    for log in logs_in(directory):
+        try:
+            header = log.header()
+        except FileNotFoundError:
+            continue
+        except (OSError, msgspec.MsgspecError, WrongLayout) as error:
+            run.status = "failed"
+            run.problems.append(f"{log.path / HEADER_FILE} cannot be read: {getattr(error, 'reason', error)}")
+            continue
+        if run.header is None or header.id:
+            run.header, run.id = header, header.id
+        waits_to_join = header.attempt is not None and not header.id
+        liveness = run.liveness(log)
+        if (log.kind == "owner" or waits_to_join) and liveness is Liveness.ALIVE:
+            run.status = "running"
+        elif liveness is Liveness.UNKNOWN and run.status == "waiting":
+            run.status = "unknown"
+            run.problems.append(
+                f"{recorded_writer(log.path) or 'a process on another host'} may still write to it, so it is kept. "
+                f"If that job has ended: synod md sync --assume-dead {shlex.quote(str(directory))}"
+            )
+    return run
+
+
+def _upload_order(run: SpooledRun, owners: Mapping[int | str, list[Attempt]]) -> tuple[int, int]:
+    """Sort by start time, with each rank right after the rank 0 of its launch."""
+    attempt = None if run.header is None else run.header.attempt
+    if attempt is None:
+        return _started_ms(run), 0
+    starts = [each.time_ms for each in owners.get(attempt.run, ()) if same_launch(attempt.launch, each.launch)]
+    return min(starts or [attempt.time_ms], key=lambda time_ms: abs(time_ms - attempt.time_ms)), attempt.launch.rank
+
+
+def _started_ms(run: SpooledRun) -> int:
+    header = run.header
+    return 0 if header is None else header.begin.time_ms if header.begin else header.created_ms
+
+
+async def upload_run(
+    backend: Backend,
+    run: SpooledRun,
+    *,
+    storage_options: Mapping[str, Any] | None = None,
+    on_transfer: Callable[[], None] = lambda: None,
+    independent: bool = False,
+) -> None:
+    """Upload a waiting run and delete what is committed. Problems are recorded in ``run``, and its logs stay.
+
+    With ``independent``, a rank that `is_alone` starts its own attempt, as one that `resumes_by_id` always does.
+
+    Raises:
+        Unavailable, Indefinite: the store does not answer.
+    """
+    if not run.uploadable or run.header is None:
+        return
+    uploader = Uploader(
+        backend,
+        run.header,
+        report=run.problems.append,
+        storage_options=storage_options,
+        replay=True,
+        on_transfer=on_transfer,
+    )
+    on_success: Literal["unknown", "uploaded"] = "unknown" if run.status == "unknown" else "uploaded"
+    run.status, alone = "failed", False
+    try:
+        if deleted := await _find_deleted_run(backend, run.header):
+            run.status = "deleted"
+            run.problems.append(
+                f"it was uploaded before, to run {deleted}, which has been permanently deleted. Nothing was added. "
+                f"To remove the spool too: synod md sync --discard {shlex.quote(str(run.directory))}"
+            )
+            return
+        attempt = run.header.attempt
+        async with nullcontext() if attempt is None else sync_lock(backend.db, attempt.run, on_transfer):
+            alone = on_success == "uploaded" and await is_alone(backend, run.header)
+            if alone and (independent or resumes_by_id(run.header)):
+                await replay_attempt(backend, run.header)
+            complete = [await _upload_log(uploader, log, run) for log in logs_in(run.directory)]
+        found = await backend.reader.get(uploader.header.id)
+        run.state = found.state if isinstance(found, Execution) else ""
+        run.status = on_success if all(complete) else "failed"
+    except (Unavailable, Indefinite):
+        run.status = "waiting"
+        raise
+    except AttemptNotStarted:
+        remedy = "delete this one: synod md sync --discard"
+        if alone and not (independent or run.superseded):
+            remedy = "and this process trained on its own: synod md sync --independent"
+        run.problems.append(
+            "rank 0 has not started the attempt of this rank. If it has left a spool on another node, upload that "
+            f"first. If it never ran, {remedy} {shlex.quote(str(run.directory))}"
+        )
+    except RunLost as error:
+        if on_success == "uploaded" and (stored := await _release_spool(backend, uploader.header, run)):
+            run.status, run.state = "uploaded", stored.state
+        else:
+            run.problems.append(
+                f"{error.reason}. Its spool is kept; if you do not need what is left in it: "
+                f"synod md sync --discard {shlex.quote(str(run.directory))}"
+            )
+    except SynodError as error:
+        run.problems.append(error.reason)
+    finally:
+        run.id, run.points = uploader.header.id, uploader.points
+
+
+async def _find_deleted_run(backend: Backend, header: Header) -> int:
+    """Return the id of the deleted run to which a spool without an id, or a copy of it, was uploaded; or 0."""
+    if header.id:
+        return 0
+    (item,), revision = await backend.db.snapshot([backend.keys.spool(header.key)])
+    if item is None or await backend.db.get_key(backend.keys.object(int(item.value)), revision):
+        return 0
+    return int(item.value)
+
+
+async def _release_spool(backend: Backend, header: Header, run: SpooledRun) -> Execution | None:
+    """Delete the spool of a run that continues elsewhere, and return the run, if the store has all of its records."""
+    logs = logs_in(run.directory)
+    if not header.id or any(run.liveness(log) is not Liveness.DEAD for log in logs):
+        return None
+    keys = [backend.keys.object(header.id), *(backend.keys.cursor(header.id, log.writer) for log in logs)]
+    (item, *cursors), _ = await backend.db.snapshot(keys)
+    stored = None if item is None else decode_object(item)
+    if not isinstance(stored, Execution) or stored.create_time_ms != header.created_ms:
+        return None
+    for log, committed in zip(logs, cursors, strict=True):
+        cursor = Cursor() if committed is None else msgspec.msgpack.decode(committed.value, type=Cursor)
+        while (batch := log.read(cursor)) is not None:
+            first, cursor = batch.records[0], Cursor(batch.segment, batch.end)
+            if not isinstance(first, LoggedFile) or not first.registered or predates_restore(first, header):
+                return None
+        if log.damage:
+            return None
+    run.discard()
+    return stored
+
+
+async def _upload_log(uploader: Uploader, log: Log, run: SpooledRun) -> bool:
+    finished = run.liveness(log) is Liveness.DEAD
+    await uploader.register()
+    try:
+        await uploader.upload(log)
+    except (Unavailable, Indefinite):
+        raise
+    except (SynodError, UploadFailed, OSError) as error:
+        run.problems.append(getattr(error, "reason", str(error)))
+        return False
+    if log.kind == "owner" and finished and uploader.backfill is None:
+        # Without an `End` record the process was killed. Its lease may outlive it by some seconds.
+        await end_run(uploader.backend, uploader.header.id, FAILED, LEASE_ENDED, fence=uploader.header.turn)
+    run.problems += sorted(log.damage)
+    if finished and not log.damage:
+        log.remove()
+    return not log.damage
