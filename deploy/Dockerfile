@@ -52,11 +52,17 @@ FROM ${BASE}
 # `tc` and `ip` shape and partition the network. The Docker driver runs them; the replica does not.
 RUN command -v tc >/dev/null \
     || (apt-get update && apt-get install -y --no-install-recommends iproute2 && rm -rf /var/lib/apt/lists/*)
+# A new volume takes its owner and mode from the directory on which it is mounted. Any uid may use /data and /artifacts,
+# as OpenShift and `docker run --user` need. /certs and /servers are for compose.tls.yaml.
 RUN groupadd --system --gid 10001 synod \
     && useradd --system --uid 10001 --gid synod --home-dir /data --shell /usr/sbin/nologin synod \
-    && install -d -o synod -g synod -m 0750 /data /artifacts /certs
+    && install -d -o synod -g synod -m 1777 /data /artifacts \
+    && install -d -o synod -g synod -m 0755 /certs \
+    && for name in replica-1 replica-2 replica-3 console backup; do \
+        install -d -o synod -g synod -m 0750 /servers/$name; \
+    done
 COPY --from=dependencies /dependencies /opt/synod
-ENV PATH=/opt/synod/bin:$PATH PYTHONUNBUFFERED=1
+ENV PATH=/opt/synod/bin:$PATH PYTHONUNBUFFERED=1 HOME=/data
 USER synod
 WORKDIR /data
 VOLUME /data
@@ -64,7 +70,7 @@ VOLUME /data
 EXPOSE 7001 7101 7201
 STOPSIGNAL SIGTERM
 HEALTHCHECK --interval=10s --timeout=30s --start-period=120s --retries=3 \
-    CMD ["python3", "/opt/synod/health.py", "127.0.0.1:7001"]
+    CMD ["python3", "-I", "-S", "/opt/synod/health.py"]
 ENTRYPOINT ["synod"]
 CMD ["serve", "--config", "/etc/synod/config.toml"]
 COPY --from=package /opt/synod /opt/synod

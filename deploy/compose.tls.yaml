@@ -4,15 +4,15 @@
 #     docker compose up --wait
 #     docker compose cp console:/certs .          # clients need authority.pem
 #
-# The first start creates a certificate authority, whose key only the service `certificates` mounts. Append
-# `:compose.mtls.yaml` to require client certificates too.
+# The first start creates a certificate authority, whose key only the service `certificates` mounts. Each server has a
+# volume for its own key, and the volume `certificates` has what a client needs. Append `:compose.mtls.yaml` to require
+# client certificates too.
 
 x-client: &client
   SYNOD_TLS_AUTHORITY: /certs/authority.pem
 
 x-secured: &secured
   depends_on: {certificates: {condition: service_completed_successfully}}
-  volumes: ["certificates:/certs:ro"]
 
 x-settings: &settings
   <<: *client
@@ -23,22 +23,27 @@ services:
   certificates:
     image: ${SYNOD_IMAGE:-synod:local}
     pull_policy: never
-    entrypoint: ["sh", "-ec"]
-    command:
-      - |
-        for id in 1 2 3; do
-          synod certs /data --replica $$id --host replica-$$id --host localhost --host 127.0.0.1
-        done
-        synod certs /data --server console --host console --host localhost --host 127.0.0.1 --client client
-        cp /data/*.pem /data/replica-*.key /data/console.key /data/client.key /certs
+    entrypoint: ["python3", "-m", "deploy.compose_certificates"]
     network_mode: none
     cap_drop: ["ALL"]
     security_opt: ["no-new-privileges:true"]
     healthcheck: {disable: true}
-    volumes: ["authority:/data", "certificates:/certs"]
+    volumes:
+      - authority:/data
+      - certificates:/certs
+      - certificates-1:/servers/replica-1
+      - certificates-2:/servers/replica-2
+      - certificates-3:/servers/replica-3
+      - certificates-console:/servers/console
+      - certificates-backup:/servers/backup
+      # For the replicas' ids
+      - data-1:/replicas/replica-1:ro
+      - data-2:/replicas/replica-2:ro
+      - data-3:/replicas/replica-3:ro
 
   replica-1:
     <<: *secured
+    volumes: ["certificates-1:/certs:ro"]
     environment:
       <<: *settings
       SYNOD_SECURITY_PEER_CERTIFICATE: /certs/replica-1.pem
@@ -47,6 +52,7 @@ services:
       SYNOD_SECURITY_CLIENT_KEY: /certs/replica-1.key
   replica-2:
     <<: *secured
+    volumes: ["certificates-2:/certs:ro"]
     environment:
       <<: *settings
       SYNOD_SECURITY_PEER_CERTIFICATE: /certs/replica-2.pem
@@ -55,6 +61,7 @@ services:
       SYNOD_SECURITY_CLIENT_KEY: /certs/replica-2.key
   replica-3:
     <<: *secured
+    volumes: ["certificates-3:/certs:ro"]
     environment:
       <<: *settings
       SYNOD_SECURITY_PEER_CERTIFICATE: /certs/replica-3.pem
@@ -64,12 +71,19 @@ services:
 
   console:
     <<: *secured
+    volumes: ["certificates-console:/certs:ro"]
     command: console --host 0.0.0.0 --allow-host console --certificate /certs/console.pem --key /certs/console.key
     environment: *client
   backup:
     <<: *secured
+    volumes: ["certificates-backup:/certs:ro"]
     environment: *client
 
 volumes:
   authority:
   certificates:
+  certificates-1:
+  certificates-2:
+  certificates-3:
+  certificates-console:
+  certificates-backup:

@@ -13,18 +13,7 @@
 # Add it before you enable authentication, because clients in containers send no credentials without it.
 #
 # Never delete just one data volume: a replica without its data has forgotten what it promised, and its peers refuse it.
-# If replica 3's is lost or corrupt, give it a new id in compose.override.yaml, with the cluster's name from
-# `synod status`. Keep that file until you restore a backup or delete all volumes.
-#
-#     services:
-#       replica-3:
-#         environment: {SYNOD_CLUSTER: compose, SYNOD_REPLICA: "4", SYNOD_JOIN: "true", SYNOD_BOOTSTRAP: "false"}
-#
-# Then, on the host (with TLS, add the file to COMPOSE_FILE, and issue and configure a certificate for the new id):
-#
-#     docker compose rm --stop --force replica-3 && docker volume rm deploy_data-3
-#     docker compose up -d replica-3
-#     synod member replace 3 --endpoints 127.0.0.1:7001 --client 127.0.0.1:7003 --peer replica-3:7101
+# docs/how-to/docker.md shows how to replace a lost volume, upgrade, and add an application.
 
 x-synod: &synod
   image: ${SYNOD_IMAGE:-synod:local}
@@ -44,10 +33,13 @@ x-settings: &settings
   SYNOD_CLUSTER: compose
   SYNOD_DATA: /data/replica
   SYNOD_BOOTSTRAP: "true" # an empty volume is formatted; existing data is kept
-  SYNOD_MEMBERS: "\
-    1=replica-1:7101/127.0.0.1:${REPLICA_1_PORT:-7001},\
-    2=replica-2:7101/127.0.0.1:${REPLICA_2_PORT:-7002},\
-    3=replica-3:7101/127.0.0.1:${REPLICA_3_PORT:-7003}"
+  SYNOD_INITIAL_IDS: "true" # a replacement for a lost volume has its id in its own volume
+  SYNOD_MEMBERS: "1=replica-1:7101/replica-1:7001,2=replica-2:7101/replica-2:7001,3=replica-3:7101/replica-3:7001"
+  # Containers connect to port 7001, and are given those addresses. The host's clients arrive at 7002, and get these.
+  SYNOD_LISTENERS: "0.0.0.0:7002,\
+    1=127.0.0.1:${REPLICA_1_PORT:-7001},\
+    2=127.0.0.1:${REPLICA_2_PORT:-7002},\
+    3=127.0.0.1:${REPLICA_3_PORT:-7003}"
   SYNOD_LISTEN_PEER: "0.0.0.0:7101"
   SYNOD_LISTEN_CLIENT: "0.0.0.0:7001"
   SYNOD_LISTEN_METRICS: "0.0.0.0:7201"
@@ -65,18 +57,19 @@ services:
       dockerfile: deploy/Dockerfile
       args:
         BASE: ${SYNOD_BASE:-python:3.14-slim-bookworm}
+        EXTRAS: ${SYNOD_EXTRAS:-certs,console,data,etcd,load,oidc,postgresql,s3,traces}
     environment: {<<: *settings, SYNOD_REPLICA: "1"}
-    ports: ["127.0.0.1:${REPLICA_1_PORT:-7001}:7001"]
+    ports: ["127.0.0.1:${REPLICA_1_PORT:-7001}:7002"]
     volumes: ["data-1:/data"]
   replica-2:
     <<: *synod
     environment: {<<: *settings, SYNOD_REPLICA: "2"}
-    ports: ["127.0.0.1:${REPLICA_2_PORT:-7002}:7001"]
+    ports: ["127.0.0.1:${REPLICA_2_PORT:-7002}:7002"]
     volumes: ["data-2:/data"]
   replica-3:
     <<: *synod
     environment: {<<: *settings, SYNOD_REPLICA: "3"}
-    ports: ["127.0.0.1:${REPLICA_3_PORT:-7003}:7001"]
+    ports: ["127.0.0.1:${REPLICA_3_PORT:-7003}:7002"]
     volumes: ["data-3:/data"]
 
   console:
@@ -87,7 +80,7 @@ services:
     ports: ["127.0.0.1:${CONSOLE_PORT:-8400}:8400"]
     volumes: ["artifacts:/artifacts"]
     healthcheck: # the image's check is for a replica
-      test: ["CMD", "python3", "/opt/synod/health.py", "--console", "127.0.0.1:8400"]
+      test: ["CMD", "python3", "-I", "-S", "/opt/synod/health.py", "--console", "127.0.0.1:8400"]
 
   # `docker compose run --rm backup` adds a complete backup to the volume backups. See docs/how-to/backup.md.
   backup:

@@ -10,7 +10,7 @@ from deploy.members import Members
 
 
 def describe_join(members: Members, access: admin.Access, *, client: str, peer: str, replica: int | None) -> str:
-    """Return instructions that end with the command. Raises `AdminError`."""
+    """Return how to start the new replica, ending with the command. Raises `AdminError`."""
     present = members.current()
     address = members.coordinator()[1]
     try:
@@ -35,4 +35,4 @@ def describe_join(members: Members, access: admin.Access, *, client: str, peer: 
     for path, value in sorted(settings.items()):
         command += ["--set", f"{path}={value}"]
     command += ["--data", "DIRECTORY"]
-    return f"start it first, with an id that was never used{note}, for example: {shlex.join(command)}"
+    return f"with an id that was never used{note}, for example: {shlex.join(command)}"

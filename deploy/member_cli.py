@@ -6,6 +6,7 @@ any cluster, and the operator starts and stops the replicas.
 
 from __future__ import annotations
 
+import shlex
 import sys
 import time
 from collections.abc import Sequence
@@ -21,12 +22,13 @@ from deploy.members import LEADER_TIMEOUT_S, ChangeInDoubt, Members
 from deploy.reconfiguration import SWITCH_IN_DOUBT
 from replica.cli.arguments import combine_options, timeout_option
 from replica.cli.summaries import SummaryGroup
-from replica.consensus.interface import LEADER_REGION
+from replica.consensus.interface import LEADER_REGION, ConfigurationError
 from replica.node.config import spell
 from replica.output import json_text, printable
 from replica.wire.v1 import admin_pb2
 
 POLL_S: Final = 0.05
+NEWCOMER_POLL_S: Final = 0.25
 
 
 @click.group(cls=SummaryGroup)
@@ -60,7 +62,7 @@ _new_replica_options = combine_options(
         "--client",
         default="",
         metavar="HOST:PORT",
-        help="With --endpoints: the client address of the new replica, which must be running (synod serve --join).",
+        help="With --endpoints: the client address of the new replica, which you start (synod serve --join).",
     ),
     timeout_option(READY_TIMEOUT_S, allow_zero=True),
     click.option("--option", "options", multiple=True, metavar="NAME=VALUE", help="Protocol option to change."),
@@ -91,7 +93,7 @@ def replace(
     """
     chosen = dict(map(parse_option, options))
     if target.endpoints:
-        request = _request(target, client, peer, new, chosen)
+        request = _request(target, client, peer, new, chosen, timeout_s=timeout_s)
         request.force = force
         request.remove = old
         endpoints = _change(target.members(), request, timeout_s)
@@ -102,6 +104,29 @@ def replace(
     added = cluster.replace(old, new, options=chosen, force=force, timeout_s=timeout_s)
     click.echo(f"replica {added} has replaced replica {old}")
     _print_endpoints(cluster.endpoints, cluster.notes)
+
+
+@member.command()
+@target_options
+@click.option("--config", "-c", "config_path", type=click.Path(dir_okay=False), help="The replica's TOML file.")
+@cli_errors()
+def prepare(target: ClusterTarget, *, config_path: str | None) -> None:
+    """Format an empty data directory for the replacement of a lost replica.
+
+    Run it with the lost replica's configuration, which must set initial_ids. The directory gets the cluster's name and
+    an unused id. Then start the replica as usual, and run the `synod member replace` that this command prints.
+    """
+    from deploy.replacement import prepare_replacement
+    from replica.cli.serve import read_config
+
+    try:
+        config = read_config({"config_path": config_path, "settings": ()}, initial=True)
+    except ConfigurationError as error:
+        raise click.UsageError(str(error)) from None
+    lost, replica = prepare_replacement(config, target.members(), target.credentials())
+    addresses = ["--client", lost.client_address, "--peer", lost.peer_address]
+    click.echo(printable(f"formatted {config.data} for replica {replica}; start it, and then run"))
+    click.echo(printable(shlex.join(["synod", "member", "replace", str(lost.replica), *addresses])))
 
 
 @member.command()
@@ -126,7 +151,7 @@ def add(
     """Add a replica without downtime, and wait until it votes and is ready."""
     chosen = dict(map(parse_option, options))
     if target.endpoints:
-        request = _request(target, client, peer, new, chosen)
+        request = _request(target, client, peer, new, chosen, timeout_s=timeout_s)
         request.force = force
         request.region, request.zone = region, zone
         endpoints = _change(target.members(), request, timeout_s)
@@ -298,18 +323,19 @@ def _reachable(members: Members, replica: int, advertised: str) -> str:
 
 
 def _request(
-    target: ClusterTarget, client: str, peer: str, new: int | None, options: dict[str, int | float | str | bool]
+    target: ClusterTarget,
+    client: str,
+    peer: str,
+    new: int | None,
+    options: dict[str, int | float | str | bool],
+    *,
+    timeout_s: float,
 ) -> admin_pb2.ReplaceMemberRequest:
     """Return the request that adds the replica running at ``client``."""
     if not client or not peer:
         raise click.UsageError("--endpoints needs --client and --peer: the addresses of the new replica")
     present = target.members().current()
-    try:
-        # Behind NAT the address to advertise is not reachable: the replica may be among the endpoints instead.
-        newcomer = admin.status(target.members().address_of(new, client) if new else client, access=target.access)
-    except admin.AdminError as error:
-        advice = describe_join(target.members(), target.access, client=client, peer=peer, replica=new)
-        raise click.ClickException(f"{error}; {advice}") from None
+    newcomer = _await_newcomer(target, client, peer, new, timeout_s)
     if newcomer.cluster != present.cluster:
         raise click.ClickException(
             f"the replica at {client} belongs to cluster {newcomer.cluster!r}, not {present.cluster!r}: if it is new, "
@@ -324,6 +350,27 @@ def _request(
         in_steps=True,
         options={name: spell(value) for name, value in options.items()},
     )
+
+
+def _await_newcomer(
+    target: ClusterTarget, client: str, peer: str, new: int | None, timeout_s: float
+) -> admin_pb2.StatusReply:
+    """Return the status of the new replica, which may still be starting."""
+    deadline = time.monotonic() + timeout_s
+    command = ""
+    while True:
+        try:
+            # Behind NAT the address to advertise is not reachable: the replica may be among the endpoints instead.
+            return admin.status(target.members().address_of(new, client) if new else client, access=target.access)
+        except admin.AdminError as error:
+            first = not command
+            command = command or describe_join(target.members(), target.access, client=client, peer=peer, replica=new)
+            if not error.unreachable or time.monotonic() >= deadline:
+                raise click.ClickException(f"{error}; start it first, {command}") from None
+            if first:
+                waiting = f"Waiting up to {timeout_s:g} s for the replica at {client}."
+                click.echo(printable(f"{waiting} If you have not started it, do so {command}"), err=True)
+        time.sleep(NEWCOMER_POLL_S)
 
 
 def _change(members: Members, request: admin_pb2.ReplaceMemberRequest, timeout_s: float) -> list[str]:

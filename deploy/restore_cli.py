@@ -125,7 +125,7 @@ def restore(
     _reject_options("needs --folder", *layout)
     try:
         if not endpoints and (config or settings or os.environ.get("SYNOD_DATA")):
-            node = read_config({"config_path": config, "settings": settings})
+            node = read_config({"config_path": config, "settings": settings}, initial=True)
             with _open_keys(file, snapshot, _scratch_for(Path(node.data))) as source:
                 restored = restore_replica(source, node, label=label, replace=replace, revision_gap=revision_gap)
             security = node.security

@@ -28,6 +28,11 @@ def split_address(address: str, *, default_port: int | None = None, port_min: in
     raise ValueError(f"{address!r} is not HOST:PORT{hint}")
 
 
+def split_list(addresses: str) -> list[str]:
+    """Split addresses that are separated by commas. An empty text gives one empty address."""
+    return [address.strip() for address in addresses.split(",")]
+
+
 def join_address(host: str, port: int) -> str:
     """Format an address; the inverse of `split_address`."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

@@ -115,8 +115,8 @@ def _load(flags: dict[str, Any]) -> Any:
         fail(error, USAGE)
 
 
-def read_config(flags: dict[str, Any]) -> Any:
-    """Load the configuration from flags, environment and file. Raises `ConfigurationError`."""
+def read_config(flags: dict[str, Any], *, initial: bool = False) -> Any:
+    """Load the configuration from flags, environment and file, as `load_config` does. Raises `ConfigurationError`."""
     from replica.consensus.interface import ConfigurationError
     from replica.node.config import load_config
 
@@ -131,4 +131,4 @@ def read_config(flags: dict[str, Any]) -> Any:
         if not equals or not path:
             raise ConfigurationError(f"--set: {setting!r} is not PATH=VALUE")
         given[path] = value
-    return load_config(flags["config_path"], environment=os.environ, flags=given)
+    return load_config(flags["config_path"], environment=os.environ, flags=given, initial=initial)

@@ -47,9 +47,11 @@ from .clients.per_key import PerKeySessions
 from .clients.sessions import Sessions
 from .clients.watches import Watches
 from .config import NodeConfig
+from .config.memory import lowered_by
 from .errors import BadDataDirectory, DataDamaged, NodeFailure
 from .leader.changes import LeaderChanges
 from .leader.duties import LeaderDuties
+from .listeners import Listeners
 from .mainloop.applier import ResultCallback
 from .mainloop.interfaces import LoopHooks, Network, Writer
 from .mainloop.loop import MainLoop
@@ -122,7 +124,8 @@ class Engine:
         self.learners = Learners()
         self.lag = LagMonitor(metrics, logger)
         self.slicer = Slicer(self.lag, begin_slice=self._discard_cost, fail=self.fail)
-        self.responses = ResponseBudget(config.limits.response_memory_bytes_max)
+        self.listeners = Listeners(lambda: self.config)
+        self.responses = ResponseBudget(config.limits.response_memory_bytes_max, lowered_by=lowered_by(config.limits))
         self.watches = Watches(
             lambda: self.state.history, self._watch_refusal, limits=config.limits, metrics=metrics, lag=self.lag
         )
@@ -392,8 +395,8 @@ class Engine:
         return reply
 
     def address_of(self, member: Member) -> tuple[str, str]:
-        """Return a member's peer and client address. Those in the configuration file override the stored ones."""
-        named = self.config.member(member.replica)
+        """Return a member's peer and main client address. The configuration overrides the stored ones."""
+        named = self.config.entry_for(member)
         peer, client = member.peer_address, member.client_address
         if named is not None:
             peer, client = named.peer or peer, named.client or client

@@ -201,20 +201,32 @@ class Replica:
         )
         server.descriptors_max = _descriptors_for_clients()
         forwarder = Forwarder(self.engine, self.links.transport)
-        SessionService(self.engine.sessions, self.engine.frame_failed, forwarder=forwarder).add_to(server)
-        wire.add_admin_servicer(cast("wire.AdminServicer", AdminGuard(self._admin, self.engine.access)), server)
+        listeners = self.engine.listeners
+        sessions = SessionService(
+            self.engine.sessions, self.engine.frame_failed, forwarder=forwarder, listeners=listeners
+        )
+        sessions.add_to(server)
+        guard = AdminGuard(self._admin, self.engine.access, listeners)
+        wire.add_admin_servicer(cast("wire.AdminServicer", guard), server)
         self._health.add_to(server)
         await self._health.set(False)
         if gateway is not None:
             gateway.add_to(server)
-        try:
-            self.client_port = bind(server, config.listen.client, self._client_security)
-        except AddressUnavailable as error:
-            raise CannotListen(f"listen.client: {error}") from error
         self._server = server
+        self.client_port = self._bind(server, "listen.client", config.listen.client)
+        for index, listener in enumerate(config.listeners):
+            bound = len(server.addresses)
+            self._bind(server, f"listeners[{index}].listen", listener.listen)
+            listeners.add(index, server.addresses[bound:])
         if config.listen.metrics:
             probes = ReadinessProbes(self.engine.health) if gateway is None else gateway.probes
             self.metrics_server = MetricsServer(config.listen.metrics, self.engine.metrics, probes)
+
+    def _bind(self, server: Server, field: str, addresses: str) -> int:
+        try:
+            return bind(server, addresses, self._client_security)
+        except AddressUnavailable as error:
+            raise CannotListen(f"{field}: {error}") from error
 
     async def stop(self) -> None:
         """Shut down, and close the data directory cleanly. Idempotent."""

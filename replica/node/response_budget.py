@@ -25,8 +25,10 @@ RELEASED_BYTES_MIN: Final = 64 << 20
 class ResponseBudget:
     """A counting semaphore of bytes, with one FIFO queue for small reservations and one for large ones."""
 
-    def __init__(self, bytes_max: int) -> None:
+    def __init__(self, bytes_max: int, *, lowered_by: int = 0) -> None:
+        """``lowered_by`` is the container's memory limit, if ``bytes_max`` follows from it."""
         self.bytes_max = bytes_max
+        self.lowered_by = lowered_by
         self.used = 0
         self._used_large = 0
         self._freed_large = 0
@@ -36,6 +38,14 @@ class ResponseBudget:
     def response_bytes_max(self) -> int:
         """The largest response that can ever be reserved."""
         return int(self.bytes_max * LARGE_SHARE)
+
+    @property
+    def origin(self) -> str:
+        """Where the budget comes from, for a refusal."""
+        if not self.lowered_by:
+            return "limits.response_memory_bytes_max"
+        limit = f"the container's memory limit of {self.lowered_by >> 20} MiB"
+        return f"limits.response_memory_bytes_max, which {limit} has lowered"
 
     async def reserve(self, size: int = FIRST_BYTES) -> Reservation:
         """Wait until ``size`` bytes are free. The caller releases the reservation."""
@@ -83,15 +93,15 @@ class ResponseBudget:
 class Reservation:
     """One response's share of the budget."""
 
-    __slots__ = ("_budget", "size")
+    __slots__ = ("budget", "size")
 
     def __init__(self, budget: ResponseBudget, size: int = 0) -> None:
-        self._budget = budget
+        self.budget = budget
         self.size = size
 
     def resize(self, size: int) -> bool:
         """Shrink the reservation, or grow it if that needs no waiting. Returns False if it is unchanged."""
-        resized = self._budget._resize(self.size, size)
+        resized = self.budget._resize(self.size, size)
         if resized:
             self.size = size
         return resized

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from .connection import Connection
-from .link import Link
+from .link import Link, SocketAddress
 from .status import Metadata, Status
 from .stream import Receiver, Stream
 
@@ -36,6 +36,11 @@ class Call(Stream):
     def peer(self) -> str:
         """The peer's address, as ``ipv4:127.0.0.1:1234`` or ``ipv6:[::1]:1234``."""
         return self.link.peer
+
+    @property
+    def local(self) -> SocketAddress | None:
+        """The address of this end of the connection."""
+        return self.link.local
 
     @property
     def auth(self) -> dict[str, list[bytes]]:

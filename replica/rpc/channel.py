@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 import ssl
 from typing import Any, Self
 
@@ -11,12 +10,13 @@ from replica.addresses import split_address
 
 from .bounds import CLOSE_TIMEOUT_S, CONNECT_TIMEOUT_S, KEEPALIVE_INTERVAL_S, KEEPALIVE_TIMEOUT_S, MESSAGE_BYTES_MAX
 from .call import Call
+from .dialing import ClientTls, connect, describe_error
 from .headers import request_block, timeout_field
 from .link import Link
 from .status import Metadata, RpcError, Status
 from .stream import Receiver
 from .stubs import Multicallable
-from .tls import HTTP2, Contexts, describe_tls_failure
+from .tls import Contexts, describe_tls_failure
 
 
 class Channel:
@@ -35,6 +35,7 @@ class Channel:
         connect_timeout_s: float = CONNECT_TIMEOUT_S,
         keepalive_s: float | None = KEEPALIVE_INTERVAL_S,
         keepalive_timeout_s: float = KEEPALIVE_TIMEOUT_S,
+        rotation: int = 0,
     ) -> None:
         """Create a channel without connecting.
 
@@ -43,6 +44,7 @@ class Channel:
             tls: A `TlsFiles`, an object with the same fields, or `Contexts` shared between channels.
             name: The name that the server's certificate must have, if it is not the host.
             keepalive_s: None disables pings, for third-party servers that treat them as abuse.
+            rotation: The number of earlier connections to this address; see `replica.rpc.dialing.connect`.
 
         Raises:
             ValueError: The address or the TLS files are invalid.
@@ -60,6 +62,7 @@ class Channel:
         self._scheme = "http" if tls is None else "https"
         self._authority = address if name is None else name
         self._connect_timeout_s = connect_timeout_s
+        self._rotation = rotation
         self._options: dict[str, Any] = {
             "message_bytes_max": message_bytes_max,
             "keepalive_s": keepalive_s,
@@ -160,9 +163,12 @@ class Channel:
     async def _establish(self, link: Link) -> None:
         """Connect, or fail the link's calls with the reason."""
         status = Status.UNAVAILABLE
+        problem = ""
+        rotation, self._rotation = self._rotation, self._rotation + 1
         try:
+            tls = None if self._contexts is None else ClientTls(self._contexts.current(), self._name)
             async with asyncio.timeout(self._connect_timeout_s):
-                problem = await self._try_addresses(link)
+                await connect(link, self._host, self._port, tls, rotation=rotation)
         except ssl.SSLError as error:
             status, problem = Status.UNAUTHENTICATED, describe_tls_failure(error)
         except TimeoutError:
@@ -171,49 +177,9 @@ class Channel:
             link.connection.terminate("the channel was closed")
             raise
         except Exception as error:  # noqa: BLE001 - the calls must fail instead of hanging
-            problem = _describe_error(error)
+            problem = describe_error(error)
         if problem:
             link.connection.terminate(f"{self._address}: {problem}", status)
-
-    async def _try_addresses(self, link: Link) -> str:
-        """Try each address of the host in turn. Return an error description, or "" on success.
-
-        Raises `ssl.SSLError` if the TLS handshake fails.
-        """
-        try:
-            found = await link.loop.getaddrinfo(self._host, self._port, type=socket.SOCK_STREAM)
-        except OSError as error:
-            return f"the name {self._host} was not found: {error.strerror or error}"
-        problems: dict[str, None] = {}
-        for family, kind, protocol, _, target in found:
-            sock = socket.socket(family, kind, protocol)
-            try:
-                sock.setblocking(False)
-                await link.loop.sock_connect(sock, target)
-                await self._attach_socket(link, sock)
-                return ""
-            except ssl.SSLError:
-                sock.close()
-                raise
-            except OSError as error:
-                sock.close()
-                problems[_describe_error(error)] = None
-            except BaseException:
-                sock.close()
-                link.cancel_connect()
-                raise
-        return "; ".join(problems) or "the name has no address"
-
-    async def _attach_socket(self, link: Link, sock: socket.socket) -> None:
-        if self._contexts is None:
-            await link.loop.create_connection(lambda: link, sock=sock)
-            return
-        transport, _ = await link.loop.create_connection(
-            lambda: link, sock=sock, ssl=self._contexts.current(), server_hostname=self._name
-        )
-        secured = transport.get_extra_info("ssl_object")
-        if secured is not None and secured.selected_alpn_protocol() not in {HTTP2, None}:
-            link.abort(f"{self._address}: the peer does not speak HTTP/2")
 
     async def __aenter__(self) -> Self:
         return self
@@ -242,15 +208,6 @@ class Channel:
             for link in connected:
                 link.abort("the channel was closed")  # a graceful TLS close would wait for the peer
             await asyncio.wait([link.lost for link in connected], timeout=CLOSE_TIMEOUT_S)
-
-
-def _describe_error(error: Exception) -> str:
-    """Describe why a connection attempt failed."""
-    if isinstance(error, ConnectionRefusedError):
-        return "Connection refused"
-    if isinstance(error, ConnectionResetError | ConnectionAbortedError):
-        return "the peer closed the connection at once"
-    return getattr(error, "strerror", None) or str(error) or type(error).__name__
 
 
 class _UnaryReceiver:

@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple, NoReturn
 
 from .bounds import READ_AHEAD_BYTES
 from .call import Call
+from .link import SocketAddress
 from .status import Metadata, RpcError, Status, status_of
 
 _LOG = logging.getLogger(__name__)
@@ -248,6 +249,10 @@ class Context:
     def peer(self) -> str:
         """Return the client's address."""
         return self._call.peer
+
+    def local(self) -> SocketAddress | None:
+        """Return the address to which the client connected. grpcio's context has no such method."""
+        return self._call.local
 
     def auth_context(self) -> dict[str, list[bytes]]:
         """Return the fields of the client's certificate."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Any, Final, cast
+from typing import Any, Final, TypeAlias, cast
 
 from .bdp import BdpPingThrottle
 from .bounds import (
@@ -30,6 +30,9 @@ from .headers import Request
 from .status import Status
 from .stream import Stream
 from .tls import auth_context, describe_tls_failure
+
+SocketAddress: TypeAlias = tuple[str, int]
+"""An IP address and a port."""
 
 _HIGH_WATER_BYTES: Final = 1
 """Pause writing as soon as the socket is full, so that messages queue in their streams and not in the transport."""
@@ -54,6 +57,8 @@ class Link(asyncio.Protocol):
         self.loop = loop
         self.peer = ""
         """The peer's address, in gRPC's notation."""
+        self.local: SocketAddress | None = None
+        """The address of this end."""
         self.auth: dict[str, list[bytes]] = {}
         """The fields of the peer's certificate."""
         self.connection = Connection(
@@ -94,6 +99,7 @@ class Link(asyncio.Protocol):
         self._transport = cast("asyncio.Transport", transport)
         self._transport.set_write_buffer_limits(high=_HIGH_WATER_BYTES, low=0)
         self.peer = address_of(transport)
+        self.local = local_address_of(transport)
         self.auth = auth_context(transport.get_extra_info("ssl_object"))
         self.flush()
         self._handshake_deadline = self.loop.time() + HANDSHAKE_TIMEOUT_S
@@ -170,6 +176,12 @@ class Link(asyncio.Protocol):
         self._out_bytes += len(data)
         if self._out_bytes > WRITE_BATCH_BYTES_MAX:
             self.flush()
+
+    def take_preface(self) -> bytes:
+        """Remove and return the output of `Connection.open`, for a caller that sends it on its own socket."""
+        preface = self._out.pop(0)
+        self._out_bytes -= len(preface)
+        return preface
 
     def push(self, send: Callable[[bytes], None], message: bytes) -> None:
         """Call ``send(message)`` and flush immediately, without scheduling a flush callback."""
@@ -277,6 +289,12 @@ class Link(asyncio.Protocol):
 
 def _discard(_data: bytes) -> None:
     """Drop output after the connection has ended."""
+
+
+def local_address_of(transport: Any) -> SocketAddress | None:
+    """Return the address of this end of a transport, if it has one."""
+    name = transport.get_extra_info("sockname")
+    return (name[0], name[1]) if isinstance(name, tuple) and len(name) >= 2 else None
 
 
 def address_of(transport: Any) -> str:

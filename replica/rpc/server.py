@@ -25,7 +25,7 @@ from .detection import Http1, ProtocolDetector
 from .handlers import CallDetails, Context
 from .headers import Request
 from .http import HttpStream
-from .link import Link
+from .link import Link, SocketAddress
 from .status import Status
 from .stream import Receiver
 from .tls import HTTP1, HTTP2, Contexts
@@ -167,6 +167,11 @@ class Server:
             self._listeners.append(listener)
             loop.add_reader(listener, self._accept_connections, listener, contexts)
         return number
+
+    @property
+    def addresses(self) -> list[SocketAddress]:
+        """The addresses of the listening sockets, in the order in which they were bound."""
+        return [listener.getsockname()[:2] for listener in self._listeners]
 
     async def start(self) -> None:
         """Do nothing, because `listen` starts serving. Exists for compatibility with ``grpc.aio.Server``."""

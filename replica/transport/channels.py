@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from replica.addresses import PORT_MAX, split_address
+from replica.addresses import PORT_MAX, split_address, split_list
 from replica.consensus.interface import ReplicaId
 from replica.rpc import Call, Channel, ListenError, Server, Status
 from replica.rpc.server import AcceptHttp
@@ -63,14 +63,17 @@ def create_server(
 
 
 def bind(server: Server, address: str, security: Security = PLAIN) -> int:
-    """Listen on ``address`` (``host:port``, port 0 for any) and return the port.
+    """Listen on ``address`` (``host:port``, port 0 for any; commas between several) and return the first port.
 
-    Raises `AddressUnavailable`, with one line that says why.
+    Raises `AddressUnavailable`, with one line that says why. The caller then stops the server.
     """
-    try:
-        return server.bind(address, None if security.credentials is None else security.credentials.files)
-    except ListenError as error:
-        raise AddressUnavailable(address, str(error).removeprefix(f"{address}: ")) from None
+    ports = []
+    for each in split_list(address):
+        try:
+            ports.append(server.bind(each, None if security.credentials is None else security.credentials.files))
+        except ListenError as error:
+            raise AddressUnavailable(each, str(error).removeprefix(f"{each}: ")) from None
+    return ports[0]
 
 
 def open_channel(
@@ -79,6 +82,7 @@ def open_channel(
     security: Security = PLAIN,
     *,
     message_bytes_max: int = GRPC_MESSAGE_BYTES_MAX,
+    rotation: int = 0,
 ) -> Channel:
     """Open a dedicated channel to ``peer``, whose certificate must name it. Raises `ValueError` for a malformed
     address.
@@ -89,6 +93,7 @@ def open_channel(
         None if credentials is None else credentials.client,
         name=None if credentials is None else replica_name(peer),
         message_bytes_max=message_bytes_max,
+        rotation=rotation,
         keepalive_s=KEEPALIVE_INTERVAL_S,
         keepalive_timeout_s=KEEPALIVE_TIMEOUT_S,
     )

@@ -329,7 +329,7 @@ class PeerLink:
         """Run one stream from handshake to end. Return True if the handshake was accepted."""
         self.counters.connections += 1
         try:
-            channel = open_channel(self.address, self.peer, self._security)
+            channel = open_channel(self.address, self.peer, self._security, rotation=self.counters.connections - 1)
         except (OSError, ValueError) as error:
             self._set_problem(str(error))
             return False

@@ -32,7 +32,7 @@ from .bounds import (
     STOP_GRACE_S,
 )
 from .channels import PLAIN, Security, bind, create_server, open_channel
-from .errors import MessageTooLarge, SnapshotInterrupted, Unanswered
+from .errors import AddressUnavailable, MessageTooLarge, SnapshotInterrupted, Unanswered
 from .faults import NO_FAULT, LinkFault, Randomness
 from .host import CONNECTION_FIRST, CatchUpReceiver, Identity, LogPositions, SnapshotSink, TransportHost
 from .inbound import Inbound, InboundCounters
@@ -143,7 +143,11 @@ class Transport:
         server.add_stream(method_path(PEER, "Connect"), self._inbound.accept)
         server.add_generic_rpc_handlers((self._snapshots.handlers(), self._comparisons.handlers()))
         self._services(server)
-        self._port = bind(server, self._listen, self._security)
+        try:
+            self._port = bind(server, self._listen, self._security)
+        except AddressUnavailable:
+            await server.stop()  # it may be bound to earlier addresses
+            raise
         self._server = server
         self._prober = asyncio.get_running_loop().create_task(self._probe(), name="round trips")
 

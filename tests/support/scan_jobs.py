@@ -38,3 +38,7 @@ def merge_outside(replica: int, view, pause, **options):
 def run_parent(directory: str) -> None:
     child = ScanProcess(StackView([]), [], Path(directory), lambda: None)
     child.run(partial(digest_when_released, Path(directory, "marker")))
+
+
+def allocate_200_mib(_reader, _pause):
+    return len(bytearray(200 << 20))

@@ -19,6 +19,8 @@ members: []
 restoredCluster: ""
 # Keep the replicas' pods and volumes but run no replica, console or job, so that a backup can be restored.
 paused: false
+# Listen on IPv6 as well as IPv4. Set it in an IPv6 or dual-stack Kubernetes cluster.
+ipv6: false
 
 replica:
   storage:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections import deque
+from collections import Counter, deque
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from typing import Final
 
@@ -134,7 +134,7 @@ class GrpcStream:
             self._end(stream_error(self._endpoint, status, details))
 
     async def _explain(self, details: str) -> None:
-        reason = await tls.explain(self._endpoint, self._files)
+        reason = await tls.explain(self._endpoint, self._files, self._call.peer)
         status = Status.UNAUTHENTICATED if reason else Status.UNAVAILABLE
         self._end(stream_error(self._endpoint, status, reason or details))
 
@@ -156,6 +156,8 @@ class GrpcPort:
         self._addresses = Addresses(url, parse_endpoints)
         self._options = options
         self._files = tls.check_options(options)
+        self._connections: Counter[str] = Counter()
+        """By endpoint, so that each connection to a name starts at another of its addresses."""
 
     @property
     def endpoints(self) -> Sequence[str]:
@@ -209,8 +211,10 @@ class GrpcPort:
         """Do nothing: the streams own the connections."""
 
     def _channel(self, endpoint: str) -> Channel:
+        rotation = self._connections[endpoint]
+        self._connections[endpoint] += 1
         try:
-            return Channel(endpoint, self._files, message_bytes_max=FRAME_BYTES_MAX)
+            return Channel(endpoint, self._files, message_bytes_max=FRAME_BYTES_MAX, rotation=rotation)
         except (OSError, ValueError) as error:
             raise StreamLost(f"{endpoint}: {error}") from None
 

@@ -6,6 +6,7 @@ import asyncio
 import logging
 import os
 import ssl
+import stat
 from contextlib import suppress
 from ipaddress import ip_address
 from pathlib import Path
@@ -38,9 +39,15 @@ def check_options(options: PortOptions) -> TlsFiles | None:
         Contexts(files, server=False)
     except (OSError, ValueError) as error:
         raise InvalidArgument(f"cannot use a TLS file: {error}") from None
-    if options.tls_key and os.name == "posix" and Path(options.tls_key).stat().st_mode & OTHERS_MAY_READ:
+    if options.tls_key and os.name == "posix" and _is_exposed(Path(options.tls_key)):
         logger.warning("others on this machine may read the key in %s: chmod 600", options.tls_key)
     return files
+
+
+def _is_exposed(key: Path) -> bool:
+    """Return True if others may read a key. Its group does not count if that is how this user was given the key."""
+    found = key.stat()
+    return bool(found.st_mode & (OTHERS_MAY_READ if found.st_uid == os.geteuid() else stat.S_IRWXO))
 
 
 def is_loopback(endpoint: str) -> bool:
@@ -54,10 +61,11 @@ def is_loopback(endpoint: str) -> bool:
         return False
 
 
-async def explain(endpoint: str, files: TlsFiles | None) -> str:
+async def explain(endpoint: str, files: TlsFiles | None, peer: str = "") -> str:
     """Diagnose why a replica closed the connection without responding; return an empty string if unknown.
 
-    A replica gives an untrusted client no reason, so this connects again and observes the handshake.
+    A replica gives an untrusted client no reason, so this connects again and observes the handshake. ``peer`` is
+    the address that closed the connection, as in `replica.rpc.Call.peer`; the endpoint's name may have others.
     """
     try:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT) if files is None else Contexts(files, server=False).current()
@@ -66,10 +74,11 @@ async def explain(endpoint: str, files: TlsFiles | None) -> str:
     if files is None:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
-    host, port = split_address(endpoint)
+    name, port = split_address(endpoint)
+    host = host_of(peer.partition(":")[2]) or name
     try:
         async with asyncio.timeout(PROBE_TIMEOUT_S):
-            reader, writer = await asyncio.open_connection(host, port, ssl=context)
+            reader, writer = await asyncio.open_connection(host, port, ssl=context, server_hostname=name)
             try:
                 if files is None:
                     return "it speaks TLS, and the client was given no tls_authority"

@@ -52,6 +52,7 @@ class AdmissionController:
     async def run_unary(self, method: Method, request: Any, caller: Caller) -> Any:
         """Admit a unary call and return its response. Raises `RpcError` or `SynodError`."""
         self._check_available(caller)
+        self._store.engine.listeners.enter_call(caller.local)
         if method.open:
             return await method.handler(request, caller)
         return await method.handler(request, self._charge(method, caller, await self.authenticate(caller)))

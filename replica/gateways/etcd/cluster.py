@@ -31,9 +31,13 @@ class ClusterService:
         members = [self._to_etcd_member(member) for member in self._store.configuration.members]
         return pb.MemberListResponse(header=self._headers.now(), members=members)
 
+    def _client_address(self, member: Member) -> str:
+        engine = self._store.engine
+        return engine.listeners.for_caller(member.replica, engine.address_of(member)[1])
+
     def _to_etcd_member(self, member: Member) -> pb.Member:
         engine = self._store.engine
-        peer, client = engine.address_of(member)
+        peer, client = engine.address_of(member)[0], self._client_address(member)
         security = engine.config.security
         return pb.Member(
             ID=member.replica,
@@ -48,7 +52,7 @@ class ClusterService:
         configuration = self._store.configuration
         if not isinstance(request, pb.MemberAddRequest) and configuration.member(request.ID) is None:
             raise errors.MEMBER_NOT_FOUND.error()
-        addresses = (self._store.engine.address_of(member)[1] for member in configuration.members)
+        addresses = map(self._client_address, configuration.members)
         raise member_change_error(request, [each for each in addresses if each])
 
     def methods(self) -> list[Method]:

@@ -67,6 +67,7 @@ class HttpRouter:
 
     def __init__(self, store: Store, methods: Iterable[Method], admission: AdmissionController, probes: Probes) -> None:
         self._probes = probes
+        self._writer = messages.ResponseWriter()
         self._store = store
         self._admission = admission
         self._methods = {
@@ -101,7 +102,7 @@ class HttpRouter:
         authority = headers.get("host", "")
         host = host_of(authority) or authority  # a malformed header must not pass for an absent one
         if not self._is_allowed_host(host):
-            raise HttpError(403, f"host {host!r} is not allowed: add it to etcd.hosts to allow it")
+            raise HttpError(403, "the request's host is not allowed: add its name to etcd.hosts to allow it")
         origin = headers.get("origin", "").lower()
         if origin and origin not in self._origins:
             raise HttpError(403, f"origin {origin} is not allowed: add it to etcd.origins to allow it")
@@ -116,9 +117,9 @@ class HttpRouter:
             pass
         else:
             return True  # an IP address is not subject to DNS rebinding
-        if host in {"", "localhost"} or host in self._hosts:
-            return True
         engine = self._store.engine
+        if host in {"", "localhost"} or host in self._hosts or engine.listeners.advertises(host):
+            return True
         members = engine.driver.configuration.members if engine.started else ()
         return any(host == host_of(engine.address_of(member)[1]) for member in members)
 
@@ -176,7 +177,7 @@ class HttpRouter:
                 await self._stream(method, requests, caller, response)
                 return
             message = await self._admission.run_unary(method, requests[0], caller)
-            response.send(200, await messages.write_response(message), JSON)
+            response.send(200, await self._writer.write(message), JSON)
         except messages.MalformedRequest as error:
             response.send(400, _error(str(error), Status.INVALID_ARGUMENT), JSON)
         except SynodError as error:
@@ -192,7 +193,7 @@ class HttpRouter:
         stream = self._admission.run_stream(method, request_stream() if method.takes_stream else requests[0], caller)
         try:
             async for message in stream:
-                await response.send_chunk(b'{"result":' + await messages.write_response(message) + b"}\n")
+                await response.send_chunk(b'{"result":' + await self._writer.write(message) + b"}\n")
         except RpcError as error:
             if not response.begun:
                 raise
@@ -208,7 +209,7 @@ class HttpRouter:
 
 
 def _caller_of(request: Request) -> CallerInfo:
-    return CallerInfo(request.headers.items(), request.auth, request.peer)
+    return CallerInfo(request.headers.items(), request.auth, request.peer, request.local)
 
 
 def _require_verb(request: Request, *verbs: str) -> None:

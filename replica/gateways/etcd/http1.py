@@ -9,7 +9,7 @@ from typing import Any, Final, cast
 
 import h11
 
-from replica.rpc.link import address_of
+from replica.rpc.link import address_of, local_address_of
 from replica.rpc.tls import auth_context
 
 from .http_messages import BODY_BYTES_MAX, IDLE_S, Handler, Request, Response
@@ -149,8 +149,9 @@ class Http1Connection(asyncio.Protocol):
         verb, transport = request.method.decode("latin-1"), self._transport
         headers = {name.decode("latin-1"): value.decode("latin-1") for name, value in request.headers}
         auth = auth_context(transport.get_extra_info("ssl_object"))
+        target = request.target.decode("latin-1")
         await self._handler(
-            Request(verb, request.target.decode("latin-1"), headers, body, auth, address_of(transport)),
+            Request(verb, target, headers, body, auth, address_of(transport), local_address_of(transport)),
             _Response(verb, self._send, self._writable),
         )
         await self._wait_writable()

@@ -51,7 +51,9 @@ class Http2Exchange(Response):
         """Run the handler."""
         if not self.begun:
             link = self._link
-            request = Request(self._verb, self._stream.path, self._headers, self._take_body(), link.auth, link.peer)
+            request = Request(
+                self._verb, self._stream.path, self._headers, self._take_body(), link.auth, link.peer, link.local
+            )
             self._task = link.loop.create_task(self._respond(request))
 
     def ended(self, _status: Status, _details: str, _trailers: Metadata, /) -> None:

@@ -6,6 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Final, NamedTuple, TypeAlias
 
+from replica.rpc.link import SocketAddress
 from replica.transport.security import CertificateFields
 
 BODY_BYTES_MAX: Final = 4 << 20
@@ -30,6 +31,8 @@ class Request(NamedTuple):
     auth: CertificateFields
     """The fields of the client's certificate."""
     peer: str
+    local: SocketAddress | None = None
+    """The address to which the client connected."""
 
 
 class Response(ABC):

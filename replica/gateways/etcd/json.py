@@ -11,7 +11,8 @@ import base64
 import binascii
 import json
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any, Final
 
 from google.protobuf.descriptor import FieldDescriptor
@@ -46,15 +47,28 @@ def write(message: Message) -> bytes:
     return dump(MessageToDict(message, preserving_proto_field_name=True))
 
 
-async def write_response(response: Message | EncodedResponse | SerializedMessage) -> bytes:
-    """Encode a handler's response. A large one is converted on a thread. Raises `RpcError`."""
-    if isinstance(response, EncodedResponse):
-        message, size = response.decoded(), response.body.size
-    elif isinstance(response, SerializedMessage):
-        message, size = response.kind.FromString(response.data), len(response.data)
-    else:
+class ResponseWriter:
+    """Encodes the responses of handlers. Large ones are converted on a thread, one at a time to bound the memory."""
+
+    def __init__(self) -> None:
+        self._converting = asyncio.Lock()
+
+    async def write(self, response: Message | EncodedResponse | SerializedMessage) -> bytes:
+        """Return the response as JSON. Raises `RpcError`."""
+        if isinstance(response, EncodedResponse):
+            try:
+                return await self._convert(response.decoded, response.body.size)
+            finally:
+                response.release()
+        if isinstance(response, SerializedMessage):
+            return await self._convert(partial(response.kind.FromString, response.data), len(response.data))
         return write(response)
-    return write(message) if size <= INLINE_BYTES_MAX else await asyncio.to_thread(write, message)
+
+    async def _convert(self, decode: Callable[[], Message], size: int) -> bytes:
+        if size <= INLINE_BYTES_MAX:
+            return write(decode())
+        async with self._converting:
+            return await asyncio.to_thread(write, decode())
 
 
 def dump(fields: dict[str, Any]) -> bytes:

@@ -27,6 +27,9 @@ SENT_PER_ITERATION_BYTES: Final = 2 << 20
 JSON_BYTES_MAX: Final = 32 << 20
 """A larger response is not served as JSON, which is converted as a whole."""
 
+JSON_EXPANSION: Final = 5
+"""Converting a response to JSON takes about this many times its size in memory."""
+
 _LENGTH_DELIMITED: Final = 2
 
 SHORT_VARINTS: Final = 1 << 14
@@ -85,7 +88,7 @@ class MemoryTracker:
     def check(self, size: int) -> None:
         """Raise `ResponseTooLarge` if a response of that size is over the limit."""
         if size > self.bytes_max:
-            raise ResponseTooLarge(f"{self.bytes_max} bytes (three quarters of limits.response_memory_bytes_max)")
+            raise ResponseTooLarge(f"{self.bytes_max} bytes (three quarters of {self._reservation.budget.origin})")
 
 
 class Body:
@@ -126,13 +129,15 @@ class EncodedResponse(NamedTuple):
         self.reservation.release()
 
     def decoded(self) -> Message:
-        """Decode and release the response. Raises `ResponseTooLarge`."""
-        try:
-            if self.body.size > JSON_BYTES_MAX:
-                raise ResponseTooLarge(f"the {JSON_BYTES_MAX} bytes that are served as JSON")
-            return self.kind.FromString(b"".join(self.body.chunks))
-        finally:
-            self.release()
+        """Decode the response and free its chunks. The caller still releases it. Raises `ResponseTooLarge`."""
+        budget = self.reservation.budget
+        if self.body.size > JSON_BYTES_MAX:
+            raise ResponseTooLarge(f"the {JSON_BYTES_MAX} bytes that are served as JSON")
+        if budget.lowered_by and self.body.size > (bytes_max := budget.bytes_max // JSON_EXPANSION):
+            raise ResponseTooLarge(f"the {bytes_max} bytes that are served as JSON (a fifth of {budget.origin})")
+        encoded = b"".join(self.body.chunks)
+        self.body.chunks.clear()
+        return self.kind.FromString(encoded)
 
     async def send(self, call: Call, writable: asyncio.Event) -> None:
         """Send the response with backpressure. The caller sets ``writable`` when the call drains."""

@@ -15,6 +15,7 @@ from replica.client.errors import SynodError
 from replica.client.session.connection import Waiter
 from replica.node.clients.access import SYSTEM_GRANT, AccessDenied, Grant
 from replica.rpc import Call, Metadata, RpcError, Server, Status
+from replica.rpc.link import SocketAddress
 from replica.transport.security import CertificateFields
 
 from .errors import to_rpc_error
@@ -78,6 +79,7 @@ class CallerInfo(NamedTuple):
     metadata: Iterable[tuple[str, Any]]
     auth: CertificateFields
     peer: str
+    local: SocketAddress | None = None
 
 
 Caller: TypeAlias = Call | CallerInfo

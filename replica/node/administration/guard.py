@@ -17,6 +17,7 @@ from replica.client.errors import SynodError
 from replica.node.clients.access import AccessDenied, Credentials, Role
 from replica.node.clients.access_control import AccessControl
 from replica.node.clients.callers import name_caller
+from replica.node.listeners import Listeners
 from replica.rpc import RpcError, Status
 from replica.wire import typed as wire
 
@@ -42,9 +43,10 @@ CALLER: Final[ContextVar[Mapping[str, str]]] = ContextVar("caller", default=Mapp
 class AdminGuard:
     """A proxy of the service that authorizes each call first."""
 
-    def __init__(self, service: wire.AdminServicer, access: AccessControl) -> None:
+    def __init__(self, service: wire.AdminServicer, access: AccessControl, listeners: Listeners) -> None:
         self._service = service
         self._access = access
+        self._listeners = listeners
 
     def __getattr__(self, name: str) -> Callable[..., Any]:
         method: Callable[..., Any] = getattr(self._service, name)
@@ -53,6 +55,7 @@ class AdminGuard:
 
         async def call(request: Any, context: Any) -> Any:
             await self._authorize(name, context)
+            self._listeners.enter_call(context.local())
             return await method(request, context)
 
         async def stream(request: Any, context: Any) -> AsyncIterator[Any]:

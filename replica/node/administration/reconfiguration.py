@@ -163,7 +163,8 @@ def require_option_level(engine: Engine, spec: ProtocolSpec, following: Configur
 
 def leader_hint(engine: Engine, replica: int | None = None) -> str:
     """Return a suffix for an error message that names ``replica`` or else the leader; empty if there is none."""
-    leader, address = engine.leader(replica)
+    leader, main = engine.leader(replica)
+    address = engine.listeners.for_caller(leader, main)
     return f"; ask the leader, replica {leader} at {address}" if leader else ""
 
 

@@ -124,7 +124,7 @@ class AdminService(wire.AdminServicer):
         """Return the replica's status. Works in every state."""
         engine = self._engine
         if request.HasField("await_successor"):
-            return await engine.await_successor(request.await_successor)
+            return await self._await_successor(request.await_successor)
         storage = self._disk.storage
         self._housekeeper.monitor.check()
         reply = wire.StatusReply(
@@ -186,7 +186,17 @@ class AdminService(wire.AdminServicer):
                 protocols=engine.protocols.of(member.replica),
             )
         await self._retention.report(reply, measure=request.measure_space)
-        return reply
+        return engine.listeners.rewrite_status(reply)
+
+    async def _await_successor(self, silent: wire.SilentReplica) -> wire.StatusReply:
+        """Like `Engine.await_successor`, with the addresses of the caller's listener in the request and the reply."""
+        engine = self._engine
+        for member in engine.driver.configuration.members if engine.started else ():
+            main = engine.address_of(member)[1]
+            if engine.listeners.for_caller(member.replica, main) == silent.address:
+                silent.address = main
+                break
+        return engine.listeners.rewrite_status(await engine.await_successor(silent))
 
     @_audited
     async def SetRetention(self, request: wire.SetRetentionRequest, context: Any) -> wire.SetRetentionReply:  # noqa: N802

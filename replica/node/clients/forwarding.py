@@ -16,6 +16,7 @@ from typing import Final, Protocol
 from replica.consensus.interface import ReplicaId
 from replica.kv.auth.records import Principal, Proof
 from replica.kv.auth.state import decode_principal
+from replica.node.listeners import ListenerAddresses
 from replica.rpc import Call, Channel, Metadata, Status
 from replica.transport.bounds import FRAME_BYTES_MAX
 from replica.wire import typed as wire
@@ -68,13 +69,20 @@ class Forwarder:
         self._peers = peers
 
     def open(
-        self, call: Call, hello: wire.Hello, grant: Grant | None, on_end: Callable[[], None]
+        self,
+        call: Call,
+        hello: wire.Hello,
+        grant: Grant | None,
+        on_end: Callable[[], None],
+        addresses: ListenerAddresses | None = None,
     ) -> ForwardedStream | None:
         """Start forwarding ``call`` if another replica leads at the address that the client cannot reach."""
         leader, address = self._backend.leader()
-        if address != hello.unreachable or not self._peers.reaches(leader):
+        advertised = address if addresses is None else addresses.of(leader, address)
+        if hello.unreachable not in {address, advertised} or not self._peers.reaches(leader):
             return None
         stream = ForwardedStream(call, self._peers, leader, grant, on_end)
+        stream.addresses = addresses
         self._backend.spawn(stream.close_channel_at_end())
         return stream
 
@@ -85,6 +93,8 @@ class ForwardedStream:
     def __init__(
         self, client: Call, peers: Peers, leader: ReplicaId, grant: Grant | None, on_end: Callable[[], None]
     ) -> None:
+        self.addresses: ListenerAddresses | None = None
+        """What the client's listener advertises in place of the main addresses, which the leader sends."""
         self._client = client
         self._peers = peers
         self._leader = leader
@@ -121,6 +131,8 @@ class ForwardedStream:
             self._welcomed = True
             limits = frame.welcome.limits
             limits.frame_bytes_max = min(limits.frame_bytes_max, FRAME_BYTES_MAX)  # the peer listener's limit
+            data = frame.SerializeToString()
+        if self.addresses is not None and self.addresses.rewrite_frame(frame := wire.ServerFrame.FromString(data)):
             data = frame.SerializeToString()
         self._client.push(data)
         if self._client.unsent:

@@ -12,6 +12,7 @@ from functools import partial
 
 from google.protobuf.message import DecodeError
 
+from replica.node.listeners import ListenerAddresses, Listeners
 from replica.rpc import Call, Metadata, RpcError, Server, Status
 from replica.wire import typed as wire
 
@@ -33,6 +34,7 @@ class SessionService:
         authorize_peer: Callable[[Call], None] | None = None,
         on_gateway_read: Callable[[Call], None] | None = None,
         forwarder: Forwarder | None = None,
+        listeners: Listeners | None = None,
     ) -> None:
         """``on_error`` receives unexpected errors from handling a frame. With ``authorize_peer``, which raises
         `RpcError` for a caller that is not a member, callers are replicas and have full access. ``on_gateway_read``
@@ -43,6 +45,7 @@ class SessionService:
         self._authorize_peer = authorize_peer
         self._on_gateway_read = on_gateway_read
         self._forwarder = forwarder
+        self._listeners = listeners
         self._peer_streams: set[_StreamHandler] = set()
 
     def add_to(self, server: Server) -> None:
@@ -53,7 +56,8 @@ class SessionService:
 
     def _accept(self, call: Call, *, forwarded: bool = False) -> _StreamHandler:
         if self._authorize_peer is None:
-            return _StreamHandler(call, self._sessions, self._on_error, forwarder=self._forwarder)
+            addresses = None if self._listeners is None else self._listeners.at(call.local)
+            return _StreamHandler(call, self._sessions, self._on_error, forwarder=self._forwarder, addresses=addresses)
         self._authorize_peer(call)
         handler = _StreamHandler(call, self._sessions, self._on_error, full_access=not forwarded, forwarded=forwarded)
         if not forwarded:
@@ -86,6 +90,7 @@ class _StreamHandler:
         on_error: Callable[[Exception], None],
         *,
         forwarder: Forwarder | None = None,
+        addresses: ListenerAddresses | None = None,
         full_access: bool = False,
         forwarded: bool = False,
     ) -> None:
@@ -99,6 +104,7 @@ class _StreamHandler:
         """If set, it gets all frames. The local stream then only counts towards limits, and ends with the replica."""
         client = forwarded_credentials(call) if forwarded else Credentials.of_call(call.metadata, call.auth, call.peer)
         self._stream = sessions.attach(None if full_access else client, on_wake=self._send, gateway=full_access)
+        self._stream.addresses = addresses
 
     def _send(self) -> None:
         """Send queued frames while flow control allows, and end the call after the last one."""
@@ -155,7 +161,7 @@ class _StreamHandler:
     def _start_forwarding(self, frame: wire.ClientFrame) -> bool:
         stream, hello = self._stream, frame.hello
         if self._forwarder and hello.unreachable and not (stream.ended or self._sessions.check_hello(stream, frame)):
-            self._upstream = self._forwarder.open(self.call, hello, stream.grant, self._detach)
+            self._upstream = self._forwarder.open(self.call, hello, stream.grant, self._detach, stream.addresses)
         stream.forwarded = self._upstream is not None
         return stream.forwarded
 

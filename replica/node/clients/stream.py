@@ -13,6 +13,7 @@ from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 from replica.kv.outcomes import Outcome
+from replica.node.listeners import ListenerAddresses
 from replica.node.response_budget import Reservation
 from replica.wire import typed as wire
 from replica.wire.hot import encode_answers
@@ -93,6 +94,7 @@ class ClientStream:
         "_results",
         "_waiter",
         "_welcome",
+        "addresses",
         "caller",
         "credentials",
         "gateway",
@@ -126,6 +128,8 @@ class ClientStream:
         watch updates that were removed from the queue.
         """
         self.session = 0
+        self.addresses: ListenerAddresses | None = None
+        """What the client's listener advertises, unless it is the main one."""
         self.caller: Caller | None = None
         """The client's limits; None for in-process and peer streams."""
         self.credentials: Credentials | None = None
@@ -292,7 +296,11 @@ class ClientStream:
                 self._release_responses()
             return encode_answers(results, read_results)
         frame = self.take()
-        return None if frame is None else frame.SerializeToString()
+        if frame is None:
+            return None
+        if self.addresses is not None:
+            self.addresses.rewrite_frame(frame)
+        return frame.SerializeToString()
 
     def take(self) -> wire.ServerFrame | None:
         """Remove and return as much queued output as fits in one frame; None if there is none."""

@@ -1,10 +1,11 @@
 """Replica configuration: a frozen struct that is loaded from flags, environment and a TOML file, and validated once.
 
 The order of precedence is: command-line flag, environment variable, TOML file, default. A field's environment variable
-is ``SYNOD_`` plus its path in capitals with underscores: ``listen.peer`` is ``SYNOD_LISTEN_PEER``. Two non-scalar
+is ``SYNOD_`` plus its path in capitals with underscores: ``listen.peer`` is ``SYNOD_LISTEN_PEER``. These non-scalar
 fields have their own notation in flags and variables:
 
 - ``members``: ``ID=PEER[/CLIENT][@REGION[/ZONE]]``, separated by commas;
+- ``listeners``: ``LISTEN,ID=ADDRESS,...``, separated by semicolons;
 - ``protocol.options``: ``NAME=VALUE``, separated by commas.
 
 Every error is a `ConfigurationError` whose message starts with the path of the field.

@@ -17,7 +17,10 @@ Bytes: TypeAlias = int
 
 
 class Listen(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Listen addresses, as ``HOST:PORT`` or ``[V6]:PORT``. Port 0 picks a free port."""
+    """Listen addresses, as ``HOST:PORT`` or ``[V6]:PORT``, with commas between several. Port 0 picks a free port.
+
+    ``[::]`` accepts only IPv6. For both versions, write ``0.0.0.0:7001,[::]:7001``.
+    """
 
     peer: str = "127.0.0.1:7101"
     """Address for connections from other replicas."""
@@ -34,6 +37,15 @@ class Advertise(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields
     """Validated but not used: replicas connect to the peer addresses in ``members``."""
     client: str = ""
     """Address that this replica reports for itself to clients. Empty uses its address in ``members``."""
+
+
+class ClientListener(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """A further client listener, for clients that reach the members at other addresses than those in ``members``."""
+
+    listen: str
+    """Its addresses, written like ``listen.client``, whose APIs and security it shares."""
+    members: dict[int, str] = {}
+    """The ``HOST:PORT`` that its clients are given for each member, by id. Other members keep their usual address."""
 
 
 class TlsConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -134,7 +146,7 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """Maximum size of the unsent responses of one stream. Beyond it, the stream is closed."""
     response_memory_bytes_max: Bytes = 1 << 30
     """Memory for all read responses that are being built or sent; further reads wait. One response may use three
-    quarters of it, and a larger one is rejected.
+    quarters of it, and a larger one is rejected. A container's memory limit below 2 GiB lowers the default.
     """
     read_timeout_s: float = 60.0
     """Time limit for a large read, including waiting for memory and sending. A running read delays garbage
@@ -153,7 +165,9 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     watch_stream_bytes_max: Bytes = 16 << 20
     """Maximum size of the unsent watch events of one stream. Beyond it, its watches end as slow."""
     watch_bytes_max: Bytes = 256 << 20
-    """Maximum size of all unsent watch events. Beyond it, watches on streams with a large backlog end."""
+    """Maximum size of all unsent watch events. Beyond it, watches on streams with a large backlog end. A container's
+    memory limit may lower the default.
+    """
     run_operations_max: int = BATCH_OPERATIONS_MAX
     """Maximum number of operations in one client batch."""
     frame_bytes_max: Bytes = 8 << 20
@@ -253,7 +267,7 @@ class EtcdConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     origins: list[str] = []
     """Origins (``https://example.org``) whose web pages may call the JSON API. By default, none may."""
     hosts: list[str] = []
-    """Host names that the JSON API accepts, besides IP addresses, ``localhost`` and the members' own hosts."""
+    """Host names that the JSON API accepts, besides IP addresses, ``localhost`` and the members' advertised hosts."""
     login_ttl_s: float = 43_200.0
     """How long the token from a login with a password is valid. Streams that were opened with it continue."""
     public_metrics: bool = False
@@ -311,6 +325,10 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     """Listen addresses."""
     advertise: Advertise = Advertise()
     """Addresses that are reported to others."""
+    listeners: tuple[ClientListener, ...] = ()
+    """Further client listeners. In flags and variables: ``LISTEN,ID=ADDRESS,...``, with semicolons between
+    listeners.
+    """
     protocol: ProtocolConfig = ProtocolConfig()
     """The replication protocol and its options."""
     durability: Literal["sync", "none"] = "sync"
@@ -358,9 +376,22 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     join: bool = False
     """Format an empty data directory for a replica that waits to be added to a running cluster."""
 
+    initial_ids: bool = False
+    """The ids in this configuration are only those of a new or restored cluster, so that it need not change when a
+    member is replaced at the same peer address. The replacement takes its id from its data directory, and has the
+    addresses that are given here for the member that it replaced.
+    """
+
     def member(self, replica: int) -> MemberConfig | None:
         """Return the member with this id, or None."""
         return next((member for member in self.members if member.replica == replica), None)
+
+    def entry_for(self, member: Member) -> MemberConfig | None:
+        """Return the entry of ``members`` that overrides the addresses of a stored member, or None."""
+        named = self.member(member.replica)
+        if named is None and self.initial_ids:
+            return next((each for each in self.members if each.peer == member.peer_address), None)
+        return named
 
     def initial_configuration(self) -> Configuration:
         """Return the cluster configuration of the first epoch."""

@@ -15,6 +15,8 @@ from replica.storage.data_directory import is_formatted, resolve_cluster
 from replica.textfiles import TextFileError, parse_scalar, read_toml
 
 from .fields import NodeConfig
+from .memory import lowered_limits
+from .replacements import with_stored_ids
 from .validation import validate
 
 ENVIRONMENT_PREFIX = "SYNOD_"
@@ -25,10 +27,12 @@ def load_config(
     *,
     environment: Mapping[str, str] | None = None,
     flags: Mapping[str, object] | None = None,
+    initial: bool = False,
 ) -> NodeConfig:
     """Load, merge and validate a configuration. Raises `ConfigurationError`.
 
-    ``flags`` maps the path of a field (``"listen.peer"``) to its value, or to the value as text.
+    ``flags`` maps the path of a field (``"listen.peer"``) to its value, or to the value as text. ``initial``
+    is for a caller that replaces the data directory: under ``initial_ids``, the id that is stored there is ignored.
     """
     merged: dict[str, Any] = {}
     if path is not None:
@@ -49,8 +53,10 @@ def load_config(
         if field_path not in kinds:
             raise ConfigurationError(f"{field_path}: there is no such field (there are: {', '.join(kinds)})")
         _insert(merged, field_path, _parse(field_path, kinds[field_path], value, ""))
+    if isinstance(limits := merged.setdefault("limits", {}), dict):
+        merged["limits"] = lowered_limits() | limits
     try:
-        config = msgspec.convert(merged, NodeConfig)
+        config = msgspec.convert(merged, NodeConfig, str_keys=True)
     except msgspec.ValidationError as error:
         raise ConfigurationError(_rephrase(error)) from None
     validate(config)
@@ -59,6 +65,8 @@ def load_config(
             f"cluster: {variable_of('cluster')} says {config.cluster!r}, a directory meant for `synod cluster`: pass "
             "--cluster NAME"
         )
+    if config.initial_ids and not initial:
+        config = with_stored_ids(config)
     return msgspec.structs.replace(config, cluster=resolve_cluster(Path(config.data), config.cluster))
 
 
@@ -118,6 +126,8 @@ def _parse(path: str, kind: Any, value: object, origin: str) -> Any:
         return [part.strip() for part in value.split(",") if part.strip()]
     if path == "members":
         return _parse_members(value, origin)
+    if path == "listeners":
+        return [_parse_listener(part, origin) for part in value.split(";") if part.strip()]
     if path in {"protocol.options", "protocol.timeout_overrides"}:
         return _parse_options(path, value, origin)
     try:
@@ -137,6 +147,19 @@ def _parse_members(text: str, origin: str) -> list[dict[str, Any]]:
             raise ConfigurationError(f"members: {part!r} is not ID=PEER[/CLIENT][@REGION[/ZONE]]{origin}")
         members.append({"replica": int(replica), "peer": peer, "client": client, "region": region, "zone": zone})
     return members
+
+
+def _parse_listener(text: str, origin: str) -> dict[str, Any]:
+    listen, members = [], {}
+    for part in filter(None, (part.strip() for part in text.split(","))):
+        replica, equals, address = part.partition("=")
+        if not equals:
+            listen.append(part)
+        elif not replica.isdecimal() or replica in members:
+            raise ConfigurationError(f"listeners: {part!r} is not ID=ADDRESS with an id of its own{origin}")
+        else:
+            members[replica] = address
+    return {"listen": ",".join(listen), "members": members}
 
 
 def _parse_options(path: str, text: str, origin: str) -> dict[str, int | float | str | bool]:

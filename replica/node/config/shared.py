@@ -8,12 +8,13 @@ from typing import Any, Final
 
 import msgspec
 
-from .fields import NodeConfig, SecurityConfig
+from .fields import Limits, NodeConfig, SecurityConfig
 from .loading import spell
+from .memory import lowered_limits
 
 _PER_REPLICA: Final = frozenset({
     "cluster", "replica", "data", "region", "zone", "members", "listen", "advertise", "protocol", "console",
-    "bootstrap", "join",
+    "listeners", "bootstrap", "join",
 })  # fmt: skip
 
 _FILES: Final = frozenset({"security.tokens", "security.oidc.authority"})
@@ -31,7 +32,8 @@ def protections_of(security: SecurityConfig) -> tuple[str, ...]:
 
 def shared_settings(config: NodeConfig) -> dict[str, str]:
     """Return the settings that differ from their defaults and do not identify the replica, as ``--set`` takes them."""
-    return dict(_differences(config, NodeConfig(cluster="", replica=0, data=""), ""))
+    limits = msgspec.structs.replace(Limits(), **lowered_limits())  # a new member has a memory limit of its own
+    return dict(_differences(config, NodeConfig(cluster="", replica=0, data="", limits=limits), ""))
 
 
 def _differences(actual: Any, default: Any, prefix: str) -> Iterator[tuple[str, str]]:

@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from replica.addresses import split_address
+from replica.addresses import split_address, split_list
 from replica.consensus.interface import ConfigurationError, parse_options, validate_configuration
 from replica.consensus.membership import with_checked_leader_region
 from replica.consensus.registry import find_protocol
@@ -127,26 +127,30 @@ def _check_compaction(policy: CompactionPolicy) -> None:
 
 
 def _check_addresses(config: NodeConfig) -> None:
-    named = {
-        "listen.peer": config.listen.peer,
-        "listen.client": config.listen.client,
-        "listen.metrics": config.listen.metrics,
-        "advertise.peer": config.advertise.peer,
-        "advertise.client": config.advertise.client,
-    }
-    for path, address in named.items():
-        if address or path in {"listen.peer", "listen.client"}:
+    listening = {"listen.peer": config.listen.peer, "listen.client": config.listen.client}
+    if config.listen.metrics:
+        listening["listen.metrics"] = config.listen.metrics
+    for index, listener in enumerate(config.listeners):
+        listening[f"listeners[{index}].listen"] = listener.listen
+        for replica, address in listener.members.items():
+            if replica < 1:
+                raise ConfigurationError(f"listeners[{index}].members: {replica} is not a positive integer")
+            _check_address(f"listeners[{index}].members.{replica}", address, port_min=1)
+    used: dict[str, str] = {}
+    for path, addresses in listening.items():
+        for address in split_list(addresses):
             _check_address(path, address)
-    listening = [(p, a) for p, a in named.items() if p.startswith("listen.") and a and not a.endswith(":0")]
-    for index, (path, address) in enumerate(listening):
-        for other_path, other in listening[:index]:
-            if other == address:
-                raise ConfigurationError(f"{path}: {address} is already used by {other_path}")
+            if address in used and not address.endswith(":0"):
+                raise ConfigurationError(f"{path}: {address} is already used by {used[address]}")
+            used[address] = path
+    for path, address in (("advertise.peer", config.advertise.peer), ("advertise.client", config.advertise.client)):
+        if address:
+            _check_address(path, address)
 
 
-def _check_address(path: str, address: str) -> None:
+def _check_address(path: str, address: str, *, port_min: int = 0) -> None:
     try:
-        split_address(address)
+        split_address(address, port_min=port_min)
     except ValueError as error:
         raise ConfigurationError(f"{path}: {error}") from None
 

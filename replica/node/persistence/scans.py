@@ -11,6 +11,7 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any, Final, Generic, Protocol, TypeVar
 
+from replica import cgroups
 from replica.kv.long_keys import read_with_long_keys
 from replica.kv.store import Reader
 from replica.storage.recovery import Storage
@@ -27,6 +28,11 @@ PAUSE_S: Final = 0.0001
 
 CONCURRENT_SCANS_MAX: Final = 8
 """Further scans wait. They have their own threads, because they would occupy the event loop's few for minutes."""
+
+LIMIT_BYTES_PER_SCAN: Final = 128 << 20
+"""Under a memory limit, one scan may run for each such share of it. Two always may, so that a slow backup does not
+hold up the others.
+"""
 
 
 class Cancellable(Protocol):
@@ -101,7 +107,7 @@ class BackgroundScans:
         self.exclusive: tuple[Cancellable, asyncio.Future[Any]] | None = None
         """The scan that runs under the transition lock."""
         self._concurrent: dict[asyncio.Future[Any], Cancellable] = {}
-        self._threads = ThreadPoolExecutor(CONCURRENT_SCANS_MAX, thread_name_prefix="synod-scan")
+        self._threads = ThreadPoolExecutor(_concurrent_scans_max(), thread_name_prefix="synod-scan")
         self._closed = False
 
     async def run_exclusively(self, task: Cancellable, run: Callable[[], T]) -> T:
@@ -139,6 +145,13 @@ class BackgroundScans:
             task, future = self.exclusive
             task.cancel()
             await asyncio.wait([future])
+
+
+def _concurrent_scans_max() -> int:
+    limit = cgroups.memory_limit()
+    if limit is None:
+        return CONCURRENT_SCANS_MAX
+    return min(CONCURRENT_SCANS_MAX, max(2, limit.bytes_max // LIMIT_BYTES_PER_SCAN))
 
 
 async def _wait(task: Cancellable, future: asyncio.Future[T]) -> T:

@@ -11,7 +11,7 @@ import contextlib
 import shlex
 from typing import Any, Final
 
-from replica.addresses import join_address, split_address
+from replica.addresses import join_address, split_address, split_list
 from replica.children import python_command
 from replica.node.config import NodeConfig
 
@@ -28,7 +28,7 @@ WILDCARD_HOSTS: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 - compared, n
 def console_command(config: NodeConfig, client_port: int) -> list[str]:
     """Return the command line of the console for a replica that serves clients at ``client_port``."""
     host, port = split_address(config.console.listen)
-    own, _ = split_address(config.listen.client)
+    own, _ = split_address(split_list(config.listen.client)[0])
     if own in WILDCARD_HOSTS:
         own = "localhost"
     endpoint = join_address(own, client_port)

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import click
 
-from replica.addresses import join_address, split_address
+from replica.addresses import join_address, split_address, split_list
 from replica.node.config import NodeConfig
 from replica.node.errors import NodeFailure
 from replica.node.process.preflight import warn_of_default_listeners, warn_of_shared_file_system
@@ -119,8 +119,9 @@ async def _announce_ready(replica: Replica) -> None:
         _print_line(f"ready replica={replica.config.replica}")
 
 
-def _with_port(address: str, port: int) -> str:
-    host, _ = split_address(address)
+def _with_port(addresses: str, port: int) -> str:
+    """Return the first of a listener's addresses, with the port to which it is bound."""
+    host, _ = split_address(split_list(addresses)[0])
     return join_address(host, port)
 
 

@@ -38,6 +38,9 @@ def reload(replica: Replica, read: Callable[[], NodeConfig]) -> None:
     old = engine.config
     changed = [name for name in NodeConfig.__struct_fields__ if getattr(old, name) != getattr(new, name)]
     applied = [name for name in changed if name in RELOADED]
+    same_sockets = [each.listen for each in old.listeners] == [each.listen for each in new.listeners]
+    if "listeners" in changed and same_sockets:
+        applied.append("listeners")
     engine.config = msgspec.structs.replace(old, **{name: getattr(new, name) for name in applied})
     if "log" in applied:
         configure_standard_logging(new.log)
@@ -46,7 +49,7 @@ def reload(replica: Replica, read: Callable[[], NodeConfig]) -> None:
         engine.duties.set_compaction_policy(new.compaction)
     if "members" in applied and engine.started:
         replica.links.connect()
-    later = [name for name in changed if name not in RELOADED and name not in STARTUP_ONLY]
+    later = [name for name in changed if name not in applied and name not in STARTUP_ONLY]
     engine.log.info("configuration reloaded", changed=applied, at_the_next_start=later)
     warn_of_readable_secrets(engine.config.security, engine.log)
 

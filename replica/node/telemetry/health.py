@@ -10,15 +10,15 @@ from wsgiref.types import StartResponse, WSGIEnvironment
 
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection
-from prometheus_client import make_wsgi_app, start_http_server
+from prometheus_client import make_wsgi_app
 
-from replica.node.config import split_address
 from replica.node.errors import CannotListen
 from replica.rpc import Server
 from replica.wire import typed as wire
 
 from .health_state import HealthState
 from .metrics import NodeMetrics
+from .wsgi_servers import WsgiServers
 
 SERVICES: Final = (wire.SESSION, wire.ADMIN)
 
@@ -84,28 +84,24 @@ class HealthService:
 
 
 class MetricsServer:
-    """Serves Prometheus metrics over HTTP, on its own thread."""
+    """Serves Prometheus metrics over HTTP, on threads of its own."""
 
     def __init__(self, address: str, metrics: NodeMetrics, probes: HttpProbes | None = None) -> None:
         """``probes`` are served too, for supervisors that have no client certificate. Raises `CannotListen`."""
-        host, port = split_address(address)
+        app = make_wsgi_app(metrics.registry) if probes is None else _ProbingApp(metrics, probes)
         try:
-            self._server, self._thread = start_http_server(port, host, metrics.registry)
+            self._servers = WsgiServers(address, app)
         except OSError as error:
             raise CannotListen(f"listen.metrics: cannot listen on {address}: {error.strerror or error}") from error
-        if probes is not None:
-            self._server.set_app(_ProbingApp(metrics, probes))
 
     @property
     def port(self) -> int:
-        """The bound port."""
-        return int(self._server.server_port)
+        """The port of the first address."""
+        return self._servers.port
 
     def close(self) -> None:
         """Stop the server."""
-        self._server.shutdown()
-        self._server.server_close()
-        self._thread.join()
+        self._servers.close()
 
 
 class _ProbingApp:

@@ -35,6 +35,13 @@ POLL_S: Final = 0.05
 COPY_SHARE_MAX: Final = 0.25
 """The temporary layer may take this share of the free disk space."""
 
+OUT_OF_MEMORY_STATUS: Final = 75
+"""The exit status of a child that has stopped for lack of memory."""
+
+
+class ScanOutOfMemory(StorageError):
+    """The scan was given up to stay within the memory limit. The replica must not run it in its own process instead."""
+
 
 class ScanProcessUnavailable(Exception):
     """No child process could be started. The caller can still scan the state itself."""
@@ -44,7 +51,7 @@ class ScanProcess:
     """A child process with its own view of a state, for one job. Blocks, so use it on a worker thread."""
 
     def __init__(self, view: StackView, layers: Sequence[Path], staging: Path, pause: Callable[[], None]) -> None:
-        """Start the child. It does not need ``view`` afterwards. Raises `ScanProcessUnavailable`, `CorruptState`.
+        """Start the child. It does not need ``view`` afterwards. Raises `ScanProcessUnavailable`, `StorageError`.
 
         Args:
             view: The state.
@@ -62,6 +69,8 @@ class ScanProcess:
                 copy = resources.enter_context(_copy_to_layer(fresh, staging, pause))
                 self._start([copy, *files], resources)
                 release = self._receive()
+            except ScanOutOfMemory:
+                raise
             except (OSError, StorageError) as error:
                 raise ScanProcessUnavailable(str(error)) from error
             if release != __version__:
@@ -114,6 +123,11 @@ class ScanProcess:
 
     def _exit_error(self) -> StorageError:
         status = self._child.wait()
+        if status == OUT_OF_MEMORY_STATUS:
+            return ScanOutOfMemory(
+                "the process that scans the state stopped to stay within the replica's memory limit; nothing was "
+                "changed: try again, or raise the limit"
+            )
         cause = f"was killed by signal {-status}" if status < 0 else f"exited with status {status}"
         return StorageError(f"the process that scans the state {cause}; check the replica's memory, and try again")
 

@@ -2,11 +2,15 @@
 
 Its arguments are the parent's process id, and the descriptors of a connection and of the layers, newest first. It sends
 its release, receives a job, and sends the job's items and its result. An exception replaces any of these messages.
+
+Under a cgroup's memory limit the child fails before the group runs out, because the kernel's OOM killer may take the
+replica with it. A resource limit stops its own allocations, and it exits if the others in the group need the memory.
 """
 
 from __future__ import annotations
 
 import os
+import resource
 import sys
 import threading
 import time
@@ -18,17 +22,22 @@ from typing import Final
 
 import lmdb
 
-from replica import __version__
+from replica import __version__, cgroups
 from replica.storage.disk.environment import TABLES_MAX, open_tables
 from replica.storage.errors import StorageError
 
+from .scan_process import OUT_OF_MEMORY_STATUS
 from .stack import StackView
 from .view import StoreView
 
 NICENESS: Final = 5
 """Leaves the child a quarter of a CPU that it shares with the replica. A busy host must still finish its backups."""
 
-PARENT_POLL_S: Final = 0.2
+POLL_S: Final = 0.05
+"""How often the child checks on its parent and on the group's memory."""
+
+FREE_BYTES_MIN: Final = 24 << 20
+"""What the child leaves of the group's limit, for the replica's next allocations and for pages of files."""
 
 
 def _lower_priority() -> None:
@@ -39,10 +48,22 @@ def _lower_priority() -> None:
         Path("/proc/self/oom_score_adj").write_text("1000", encoding="ascii")
 
 
-def _exit_with(parent: int) -> None:
+def _limit_allocations(limit: cgroups.MemoryLimit) -> None:
+    """Make an allocation raise `MemoryError` if it would leave the group less than `FREE_BYTES_MIN`."""
+    with suppress(OSError, ValueError):  # a lower limit is in force
+        data_pages = int(Path("/proc/self/statm").read_text(encoding="ascii").split()[5])
+        bytes_max = data_pages * resource.getpagesize() + max(0, limit.free_bytes() - FREE_BYTES_MIN)
+        resource.setrlimit(resource.RLIMIT_DATA, (bytes_max, bytes_max))  # the mapped layers do not count
+
+
+def _watch(parent: int, limit: cgroups.MemoryLimit | None) -> None:
+    """Exit when the parent has, or when the group's memory runs short."""
     # The connection would not tell: an application that embeds the replica may have forked, and shared it.
     while os.getppid() == parent:
-        time.sleep(PARENT_POLL_S)
+        with suppress(MemoryError):  # the job meets it too
+            if limit is not None and limit.free_bytes() < FREE_BYTES_MIN:
+                os._exit(OUT_OF_MEMORY_STATUS)
+        time.sleep(POLL_S)
     os._exit(1)
 
 
@@ -56,7 +77,10 @@ def _open_layer(descriptor: int) -> StoreView:
 
 def main(parent: int, descriptor: int, *layers: int) -> None:
     """Run one job."""
-    threading.Thread(target=_exit_with, args=(parent,), daemon=True).start()
+    limit = cgroups.memory_limit()
+    threading.Thread(target=_watch, args=(parent, limit), daemon=True).start()
+    if limit is not None:
+        _limit_allocations(limit)
     _lower_priority()
     connection = Connection(descriptor)
     try:
@@ -69,6 +93,8 @@ def main(parent: int, descriptor: int, *layers: int) -> None:
                 connection.send(("item", item))
             result = None
         connection.send(("result", result))
+    except MemoryError:
+        os._exit(OUT_OF_MEMORY_STATUS)
     except Exception as error:  # noqa: BLE001 - the parent raises it
         connection.send(error)
 

@@ -98,9 +98,7 @@ def test_a_member_is_replaced_through_its_own_address(manual: ManualCluster, mon
 
     monkeypatch.setattr(admin, "replace_member", replace_and_wait)
     arguments = ("member", "replace", "3", "--endpoints", leaving, "--client", client, "--peer", peer)
-    deadline = time.monotonic() + TIMEOUT_S
-    while "start it first" in (replaced := synod(*arguments)).output:
-        assert time.monotonic() < deadline
+    replaced = synod(*arguments)  # the new replica is still starting
     assert replaced.exit_code == 0, replaced.output
     del manual.at[3]
     assert replaced.output.splitlines()[-1] == f"endpoints: {manual.endpoints}"
@@ -116,7 +114,7 @@ def test_members_are_changed_by_the_addresses_of_the_replicas(manual: ManualClus
 
     peer, client = free_addresses(2)
     newcomer = ("--client", client, "--peer", peer)
-    early = synod("member", "add", "--endpoints", first, *newcomer)
+    early = synod("member", "add", "--endpoints", first, *newcomer, "--timeout", "0")
     assert early.exit_code == 1
     assert "start it first" in early.output
     assert "serve --join --cluster by-hand --replica 4" in early.output

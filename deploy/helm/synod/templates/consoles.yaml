@@ -5,8 +5,13 @@
 {{- $scheme := include "synod.consoleScheme" . -}}
 args:
   - console
+  {{- if .Values.ipv6 }}
+  - "--host=::" # which accepts IPv4 too
+  - --metrics-listen=[::]:9400
+  {{- else }}
   - --host=0.0.0.0
   - --metrics-listen=0.0.0.0:9400
+  {{- end }}
   - --access-log
   - --drain-delay=5 # until the Service has dropped the pod
   - --drain-timeout=20

@@ -96,9 +96,10 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 3
           {{- end }}
+          {{- $listen := ternary "0.0.0.0:%[1]d,[::]:%[1]d" "0.0.0.0:%d" (.Values.ipv6 | default false) }}
           {{- $settings := dict
             "data" "/data/replica"
-            "listen.client" "0.0.0.0:7001" "listen.peer" "0.0.0.0:7101" "listen.metrics" "0.0.0.0:7201"
+            "listen.client" (printf $listen 7001) "listen.peer" (printf $listen 7101) "listen.metrics" (printf $listen 7201)
             "advertise.client" (printf "$(POD).%s:7001" (include "synod.domain" .))
             "log.format" "json" "log.announce" "false"
             "compaction.initial_keep_s" "3600"

@@ -1,0 +1,39 @@
+"""How a replica divides the memory limit of its container, where its configuration does not say.
+
+Only memory for *reads* is divided. Whether a write is applied must not depend on the machine that applies it.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from replica import cgroups
+
+from .fields import Limits
+
+RESERVED_BYTES: Final = 192 << 20
+"""For the interpreter, the changes since the last checkpoint, and the child process of a scan."""
+
+SHARES: Final = {"response_memory_bytes_max": 5 / 8, "watch_bytes_max": 1 / 4}
+"""Of the rest. With these, a limit of 2 GiB lowers no default."""
+
+SHARE_BYTES_MIN: Final = 16 << 20
+"""Enough for the largest value, and for the pages of several native reads."""
+
+
+def lowered_limits() -> dict[str, int]:
+    """Return the fields of `Limits` whose defaults do not fit in this process's cgroup, with values that do."""
+    limit = cgroups.memory_limit()
+    if limit is None:
+        return {}
+    rest = limit.bytes_max - RESERVED_BYTES
+    fitting = {name: max(SHARE_BYTES_MIN, int(rest * share)) for name, share in SHARES.items()}
+    return {name: value for name, value in fitting.items() if value < getattr(Limits(), name)}
+
+
+def lowered_by(limits: Limits) -> int:
+    """Return the cgroup's limit if it is what has lowered ``response_memory_bytes_max``; else 0."""
+    limit = cgroups.memory_limit()
+    if limit is None or lowered_limits().get("response_memory_bytes_max") != limits.response_memory_bytes_max:
+        return 0
+    return limit.bytes_max
