@@ -31,7 +31,7 @@ def context(tmp_path, monkeypatch):
 def make_tree(root: Path, project: str) -> Path:
     for name in (*image.PACKAGES, "protos"):
         (root / name).mkdir(parents=True)
-    for name in ("README.md", "LICENSE", "deploy/Dockerfile"):
+    for name in ("README.md", "LICENSE", "constraints.txt", "deploy/Dockerfile"):
         (root / name).write_text(root.name)
     (root / "pyproject.toml").write_text(f'[project]\nname = "{project}"\n')
     return root
