@@ -84,6 +84,9 @@ LATE_PROPERTY: Final = RESERVED + "late_attempt"
 LOGGED_PROPERTY: Final = RESERVED + "logged_time"
 """The custom property in which release 0.5.0 recorded when a shard was logged, in seconds since the epoch."""
 
+UNALIGNED_PROPERTY: Final = RESERVED + "unaligned"
+"""The custom property of a version with the names of those of its metrics that may describe the version before it."""
+
 WRITER_PROPERTY: Final = RESERVED + "writer"
 """The custom property of a directory that a rank has logged: ``ATTEMPT/RANK``."""
 
@@ -221,6 +224,8 @@ class Artifact(Object, frozen=True, kw_only=True, omit_defaults=True, tag_field=
     """It was logged as its run's best model so far."""
     position: OutputPosition | None = None
     """Its place among the files and models that its run has logged."""
+    is_cut_off: bool = False
+    """A resume has taken its run back to before it. Not stored: `AsyncMetadata.model_versions` derives it."""
 
     @property
     def kind(self) -> Kind:

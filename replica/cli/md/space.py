@@ -27,6 +27,9 @@ keep_files_option = click.option("--keep-files", is_flag=True, help="Leave the f
 pattern_option = click.option(
     "--pattern", metavar="GLOB", help="The names of the files or models that are checkpoints, such as 'epoch-*.pt'."
 )
+purge_cut_off_option = click.option(
+    "--purge-cut-off", is_flag=True, help="Keep none of the checkpoints that a resume has cut off, instead of N each."
+)
 artifacts_option = click.option(
     "--artifacts", metavar="DIRECTORY|URL", help="The artifact root; by default SYNOD_ARTIFACTS, or the store's."
 )
@@ -154,15 +157,18 @@ def purge(*, ref: str, keep_files: bool, as_json: bool, **connection: Any) -> No
     "--keep-best", type=(str, click.Choice(["min", "max"])), multiple=True, metavar="METRIC min|max",
     help="Prune only models, and also keep the best version by this metric; repeatable.",
 )  # fmt: skip
+@purge_cut_off_option
 @dry_run_option
 @store_options
-def prune(
-    *, run: str, keep: int, pattern: str | None, keep_best: Any, dry_run: bool, as_json: bool, **connection: Any
-) -> None:
-    """Delete all but the last N checkpoints of a run: of each file name, or of those that match --pattern."""
+def prune(*, run: str, keep: int, keep_best: Any, as_json: bool, **connection: Any) -> None:
+    """Delete all but the last N checkpoints of a run: of each file name, or of those that match --pattern.
+
+    Each attempt also keeps the last N of its checkpoints that a resume has cut off.
+    """
+    arguments = {name: connection.pop(name) for name in ("pattern", "purge_cut_off", "dry_run")}
     with open_metadata(as_json=as_json, strict=True, **connection) as metadata:
         target = _lookup_target(metadata, run, prefer_run=True)
-        report = metadata.prune(target, keep, pattern=pattern, keep_best=dict(keep_best), dry_run=dry_run)
+        report = metadata.prune(target, keep, keep_best=dict(keep_best), **arguments)
     _print_report(report, as_json=as_json)
 
 
@@ -174,6 +180,7 @@ def prune(
 )  # fmt: skip
 @click.option("--keep-checkpoints", type=click.IntRange(min=1), metavar="N", help="Also prune every run to N.")
 @pattern_option
+@purge_cut_off_option
 @click.option(
     "--keep-traces", "keep_traces_s", type=Duration(needs_unit=True),
     help="Also delete the traces that are older, such as 30d.",
@@ -191,7 +198,7 @@ def gc(*, progress: bool | None, as_json: bool, all_stores: bool = False, **opti
     It is safe beside running trainings and backups, and may be interrupted. It exits with 1 if the storage failed.
     """
     names = ("dry_run", "grace_s", "keep_checkpoints", "pattern", "unregistered", "legacy", "adopt", "artifacts")
-    arguments = {name: options.pop(name) for name in (*names, "keep_traces_s")}
+    arguments = {name: options.pop(name) for name in (*names, "keep_traces_s", "purge_cut_off")}
     one_store = click.get_current_context().get_parameter_source("prefix") is not ParameterSource.DEFAULT
     if all_stores and (one_store or arguments["legacy"] or arguments["adopt"]):
         raise click.UsageError("--all excludes --prefix, --team, --legacy and --adopt, which concern one store")

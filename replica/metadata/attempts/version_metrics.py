@@ -2,6 +2,9 @@
 
 `Run.log_model` records both. A version from MLflow's API or an earlier release has neither, and a process may not know
 the metrics. They are then read from the run's curves: at the version's step, or else at the time when it was logged.
+
+Two kinds of values override those, the second also the first: what the attempt has logged at the version's step after
+the save (`later_values`), and the last points that `AsyncMetadata.log_metrics` has given the version itself.
 """
 
 from __future__ import annotations
@@ -18,7 +21,15 @@ from msgspec.structs import replace
 from replica.metadata.arguments import as_text, id_of
 from replica.metadata.assets.file_tree import is_within
 from replica.metadata.assets.ordering import sort_outputs
-from replica.metadata.attempts.records import NO_FENCE, read_attempts
+from replica.metadata.attempts.cut_off import split_cut_off, stated_step
+from replica.metadata.attempts.later_values import merge_notes, notes_of, with_later_values
+from replica.metadata.attempts.records import (
+    NO_FENCE,
+    StoredAttempt,
+    decode_attempt,
+    in_order,
+    with_creator,
+)
 from replica.metadata.backend import Backend
 from replica.metadata.batching import map_concurrently
 from replica.metadata.errors import InvalidValue
@@ -71,7 +82,8 @@ class VersionMetrics:
 
         Args:
             order_by: ``metrics.NAME``, ``step`` or ``version``, descending after ``-``; by default the oldest is first.
-                Versions without a number there come last, and of equal ones the older comes first.
+                Versions without a number there come last, and of equal ones the older comes first. By a metric, the
+                versions that a resume has cut off (``is_cut_off``) follow all others.
 
         Raises:
             NotFound: there is no such model or run.
@@ -100,35 +112,68 @@ class VersionMetrics:
     async def complete(
         self, versions: Sequence[Artifact], revision: int, names: Collection[str] | None = None
     ) -> list[Artifact]:
-        """Derive the step and the metrics, or only the named ones, of the versions that have no recorded metrics."""
-        completed = {version.id: version for version in versions}
-        lacking = [version for version in versions if not version.metrics]
-        prefixes = [self._keys.edges_of(version.id, EdgeCode.PRODUCERS) for version in lacking]
-        by_run: dict[int, list[Artifact]] = {}
-        for version, edges in zip(lacking, await self._db.fetch_prefixes(prefixes, revision), strict=True):
-            completed[version.id] = replace(version, step=_stated_step(version))
-            if edges:
-                by_run.setdefault(trailing_id(edges[0].key), []).append(completed[version.id])
-        runs = [run for run in await self._backend.reader.read_stored(by_run, revision) if isinstance(run, Execution)]
-        for derived in await map_concurrently(lambda run: self._derive(run, by_run[run.id], revision, names), runs):
+        """Return versions with ``is_cut_off``, their steps, and their current metrics, at least the named ones."""
+        completed = {each.id: each if each.metrics else replace(each, step=stated_step(each)) for each in versions}
+        by_run, scores = await asyncio.gather(
+            self._group_by_run(list(completed), revision),
+            self._backend.summaries.read(list(completed), names, revision),
+        )
+        prefixes = [self._keys.attempt(run, "") for run in by_run] + [notes_of(self._backend, run) for run in by_run]
+        stored = await self._db.fetch_prefixes(prefixes, revision)
+        attempts: dict[int, list[StoredAttempt]] = {}
+        for run, records, notes in zip(by_run, stored[: len(by_run)], stored[len(by_run) :], strict=True):
+            attempts[run], later = in_order(decode_attempt(item.value) for item in records), merge_notes(notes)
+            completed |= {each: with_later_values(completed[each], later) for each in by_run[run]}
+            _, cut_off = split_cut_off([completed[each] for each in by_run[run]], with_creator(attempts[run], 0))
+            completed |= {each.id: replace(each, is_cut_off=True) for own in cut_off.values() for each in own}
+
+        async def derive(run: Execution) -> list[Artifact]:
+            lacking = [completed[each] for each in by_run[run.id] if not completed[each].metrics]
+            return await self._derive(run, attempts[run.id], lacking, revision, names)
+
+        unrecorded = [run for run, ids in by_run.items() if not all(completed[each].metrics for each in ids)]
+        runs = await self._backend.reader.read_stored(unrecorded, revision)
+        for derived in await map_concurrently(derive, [run for run in runs if isinstance(run, Execution)]):
             completed |= {version.id: version for version in derived}
+        return [_with_scores(version, own) for version, own in zip(completed.values(), scores, strict=True)]
+
+    async def as_recorded(self, versions: Sequence[Artifact], revision: int) -> list[Artifact]:
+        """Return versions with the later values that their records still lack, for a copy that has no notes."""
+        completed = {version.id: version for version in versions}
+        by_run = await self._group_by_run([version.id for version in versions if version.metrics], revision)
+        stored = await self._db.fetch_prefixes([notes_of(self._backend, run) for run in by_run], revision)
+        for ids, notes in zip(by_run.values(), stored, strict=True):
+            later = merge_notes(notes)
+            completed |= {each: with_later_values(completed[each], later) for each in ids}
         return list(completed.values())
 
+    async def _group_by_run(self, ids: Sequence[int], revision: int) -> dict[int, list[int]]:
+        """Return the ids of versions by the id of the run that produced them, if one did."""
+        prefixes = [self._keys.edges_of(identity, EdgeCode.PRODUCERS) for identity in ids]
+        by_run: dict[int, list[int]] = {}
+        for identity, edges in zip(ids, await self._db.fetch_prefixes(prefixes, revision), strict=True):
+            if edges:
+                by_run.setdefault(trailing_id(edges[0].key), []).append(identity)
+        return by_run
+
     async def _derive(
-        self, run: Execution, versions: Sequence[Artifact], revision: int, names: Collection[str] | None
+        self,
+        run: Execution,
+        attempts: Sequence[StoredAttempt],
+        versions: Sequence[Artifact],
+        revision: int,
+        names: Collection[str] | None,
     ) -> list[Artifact]:
+        """Read the steps and metrics of a run's versions from its curves."""
         backend, outputs = self._backend, []
         if any(DETAILS_PROPERTY in version.custom for version in versions):
             outputs = await backend.reader.neighbours(run, EdgeCode.OUTPUTS, revision, Artifact)
-        moments, attempts, logged, (summaries,) = await asyncio.gather(
+        moments, logged, (summaries,) = await asyncio.gather(
             map_concurrently(lambda version: self._read_moment(run, version, outputs, revision), versions),
-            read_attempts(backend, run.id, revision),
             backend.points.metric_names(run, at=revision),
             backend.summaries.read([run.id], names, revision),
         )
-        ends: dict[str, WriterSummary] = {}
-        for summary in summaries:
-            ends[summary.name] = merge_summaries(ends.get(summary.name, summary), summary)
+        ends = _merge(summaries)
         wanted = [name for name in logged if (names is None or name in names) and not _is_system(name)]
         columns = await map_concurrently(
             lambda name: self._read_points(run.id, name, ends.get(name), moments, revision), wanted
@@ -246,21 +291,33 @@ def sort_versions(versions: Sequence[Artifact], order_by: str) -> list[Artifact]
     """Sort versions as `VersionMetrics.model_versions` describes."""
     metric, sign = ordered_metric(order_by), -1 if order_by.startswith("-") else 1
 
-    def key(version: Artifact) -> tuple[bool, float]:
+    def key(version: Artifact) -> tuple[bool, bool, float]:
         value: float | None = int(version.version)
         if metric:
             value = version.metrics.get(metric)
         elif order_by.endswith("step"):
             value = version.step
-        return (True, 0) if value is None or math.isnan(value) else (False, sign * value)
+        is_last = bool(metric) and version.is_cut_off
+        if value is None or math.isnan(value):
+            return is_last, True, 0
+        return is_last, False, sign * value
 
     return sorted(versions, key=key)
 
 
-def _stated_step(version: Artifact) -> int | None:
-    """Return the recorded step, or else the property in which the framework loggers have always stated it."""
-    stated = version.custom.get("step")
-    return stated if version.step is None and type(stated) is int else version.step
+def _with_scores(version: Artifact, summaries: Sequence[WriterSummary]) -> Artifact:
+    """Return a version with the last value of each metric that was logged to the version itself."""
+    if not summaries:
+        return version
+    return replace(version, metrics=version.metrics | {name: end.last for name, end in _merge(summaries).items()})
+
+
+def _merge(summaries: Sequence[WriterSummary]) -> dict[str, WriterSummary]:
+    """Return one summary for each metric."""
+    merged: dict[str, WriterSummary] = {}
+    for summary in summaries:
+        merged[summary.name] = merge_summaries(merged.get(summary.name, summary), summary)
+    return merged
 
 
 def _is_system(name: str) -> bool:

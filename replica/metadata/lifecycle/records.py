@@ -16,7 +16,10 @@ MEDIA_FORMAT: Final = 3
 RETENTION_FORMAT: Final = 4
 """The format of a log with ``keep_best=``, whose best model an earlier reader would purge."""
 
-FORMATS: Final = (FORMAT, ATTEMPT_FORMAT, MEDIA_FORMAT, RETENTION_FORMAT)
+LATER_VALUES_FORMAT: Final = 5
+"""The format of a log in which a ``keep_best=`` metric follows its version. An earlier reader would purge the best."""
+
+FORMATS: Final = (FORMAT, ATTEMPT_FORMAT, MEDIA_FORMAT, RETENTION_FORMAT, LATER_VALUES_FORMAT)
 
 ERROR_CHARACTERS_MAX: Final = 2000
 
@@ -131,6 +134,8 @@ class Header(msgspec.Struct, frozen=True, kw_only=True):
     """The fencing token of `resume` when it first happened, which the store's record of it lacks."""
     restored_ms: int = 0
     """When the run last moved to a restored store. Its earlier records may name objects and files that are lost."""
+    guest_of: str = ""
+    """In a guest: the key of the run's last attempt when it joined, among whose files its own are placed."""
 
     @property
     def ref(self) -> int | str:

@@ -5,10 +5,14 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from fnmatch import fnmatchcase
+from typing import Any, NamedTuple
 
 from replica.metadata.assets.file_tree import to_layer
 from replica.metadata.assets.ordering import sort_outputs
+from replica.metadata.attempts.cut_off import split_cut_off
+from replica.metadata.attempts.records import StoredAttempt, read_attempts, with_creator
 from replica.metadata.attempts.version_metrics import VersionMetrics
 from replica.metadata.backend import Backend
 from replica.metadata.errors import InvalidValue
@@ -17,11 +21,59 @@ from replica.metadata.model import (
     FILE_TYPE,
     MODEL_TYPE,
     PURGED,
+    UNALIGNED_PROPERTY,
     Artifact,
     Best,
     asset_name_of,
 )
 from replica.metadata.storage.file_paths import enclosing_paths
+from replica.metadata.storage.keys import EdgeCode
+
+
+class Retention(NamedTuple):
+    """The arguments of `AsyncMetadata.prune`."""
+
+    keep: int
+    pattern: str | None = None
+    keep_best: Mapping[str, Best] = {}
+    purge_cut_off: bool = False
+
+
+async def select_pruned(backend: Backend, run: int, retention: Retention, revision: int) -> list[int]:
+    """Return what ``prune`` removes. It counts the checkpoints that are cut off apart, for each attempt.
+
+    Raises:
+        InvalidValue: as `read_superseded`.
+    """
+    keep, pattern, keep_best, purge_cut_off = retention
+    outputs = await backend.reader.neighbours(run, EdgeCode.OUTPUTS, revision, Artifact)
+    if keep_best:
+        outputs = [output for output in outputs if output.asset]
+    if len(outputs) <= (0 if purge_cut_off else keep):
+        return []
+    current, cut_off = split_cut_off(outputs, await _read_all_attempts(backend, run, revision))
+    ids = await read_superseded(backend, current, keep, pattern, revision, keep_best=keep_best)
+    for own in cut_off.values():
+        if purge_cut_off:
+            # Without a pattern, a file that the run has only once, such as a report, is not known to be a checkpoint.
+            repeated = {each.id for series in _series(outputs, pattern) if pattern or series[1:] for each in series}
+            ids += [output.id for output in own if output.id in repeated]
+        else:
+            with suppress(InvalidValue):  # another training, which has not logged the metric, keeps all
+                ids += await read_superseded(backend, own, keep, pattern, revision, keep_best=keep_best)
+    return ids
+
+
+async def without_cut_off(backend: Backend, run: int, outputs: list[Artifact], revision: int) -> list[Artifact]:
+    """Return the outputs that ``keep=`` counts, given some that the run's last attempt has just added to."""
+    starts = {output.position and output.position.attempt_ms for output in outputs if output.state != PURGED}
+    if len(starts) < 2:  # they are all the last attempt's
+        return outputs
+    return split_cut_off(outputs, await _read_all_attempts(backend, run, revision))[0]
+
+
+async def _read_all_attempts(backend: Backend, run: int, revision: int) -> list[StoredAttempt]:
+    return with_creator(await read_attempts(backend, run, revision), 0)
 
 
 async def read_superseded(
@@ -44,16 +96,28 @@ async def read_superseded(
         older = _superseded_in(series, keep, pattern, restored)
         if older and keep_best and series[0].asset:
             versions = await VersionMetrics(backend).complete(series, revision, keep_best)
+            metrics, properties = [each.metrics for each in versions], [each.custom for each in versions]
             for metric, direction in keep_best.items():
-                if not any(metric in version.metrics for version in versions):
+                if not any(metric in own for own in metrics):
                     raise InvalidValue(
                         f"keep_best= names {metric!r}, but the run has no version of {asset_name_of(series[0])!r} with "
                         "that metric, so none was purged"
                     )
-                best = versions[best_index([version.metrics for version in versions], metric, direction)]
-                older = [identity for identity in older if identity != best.id]
+                spared = {versions[index].id for index in best_candidates(metrics, properties, metric, direction)}
+                older = [identity for identity in older if identity not in spared]
         ids += older
     return ids
+
+
+def best_candidates(
+    metrics: Sequence[Mapping[str, float]], properties: Sequence[Mapping[str, Any]], name: str, direction: Best
+) -> list[int]:
+    """Return the index of the best checkpoint; also that of the one before it, if the value may be that one's."""
+    best = best_index(metrics, name, direction)
+    unaligned = properties[best].get(UNALIGNED_PROPERTY)
+    if best > 0 and isinstance(unaligned, list) and name in unaligned:
+        return [best - 1, best]
+    return [best]
 
 
 def best_index(metrics: Sequence[Mapping[str, float]], name: str, direction: Best) -> int:

@@ -12,7 +12,7 @@ from replica.metadata.backend import Backend
 from replica.metadata.errors import InvalidValue, logger, missing_object
 from replica.metadata.metrics.points import validate_metric_name
 from replica.metadata.model import BESTS, AnyObject, Artifact, Best, Kind, Ref
-from replica.metadata.space.checkpoints import read_superseded
+from replica.metadata.space.checkpoints import Retention, select_pruned
 from replica.metadata.space.collector import FileCollector, Policy
 from replica.metadata.space.executor import PlanExecutor, Selector
 from replica.metadata.space.planner import Keep, Refuse, Scope
@@ -20,7 +20,6 @@ from replica.metadata.space.reports import Deletion
 from replica.metadata.storage.addresses import root_uri
 from replica.metadata.storage.database import Database, reclaiming
 from replica.metadata.storage.file_paths import to_location
-from replica.metadata.storage.keys import EdgeCode
 
 PURGED_SHOWN: Final = 5
 
@@ -131,15 +130,19 @@ class Deleter:
         *,
         pattern: str | None = None,
         keep_best: Mapping[str, str] | None = None,
+        purge_cut_off: bool = False,
         dry_run: bool = False,
         storage_options: Mapping[str, Any] | None = None,
     ) -> Deletion:
         """Delete all but the last ``keep`` checkpoints of a run. One with an alias, a stage or a consumer stays too.
 
+        The checkpoints that a resume has cut off are counted apart: each attempt keeps its last ``keep`` of those.
+
         Args:
             pattern: by default, each file name keeps its last copies. With a glob such as ``epoch-*.pt``, the last of
                 all matching files are kept, and the run's last versions of each matching model.
             keep_best: as in `Run.log_model`. Files have no metrics, so only models are pruned then.
+            purge_cut_off: keep none of the checkpoints that a resume has cut off.
 
         Raises:
             NotFound: there is no such run.
@@ -152,10 +155,8 @@ class Deleter:
 
         async def select(revision: int) -> list[int]:
             await backend.reader.get(run, at=revision)
-            outputs = await backend.reader.neighbours(run, EdgeCode.OUTPUTS, revision, Artifact)
-            if directions:
-                outputs = [output for output in outputs if output.asset]
-            return await read_superseded(backend, outputs, count, pattern, revision, keep_best=directions)
+            retention = Retention(count, pattern, directions, purge_cut_off)
+            return await select_pruned(backend, id_of(run), retention, revision)
 
         return await delete_selection(
             backend, select, Scope(sweep=True), await default_policy(self._backend.db, storage_options), dry_run=dry_run

@@ -33,7 +33,7 @@ from replica.metadata.model import (
     now_ms,
 )
 from replica.metadata.objects.file_registry import path_of, reference_of
-from replica.metadata.space.checkpoints import read_superseded
+from replica.metadata.space.checkpoints import Retention, select_pruned
 from replica.metadata.space.collector import GROUPS_IN_FLIGHT, FileCollector, Policy, Survey
 from replica.metadata.space.deleter import default_policy, validate_retention
 from replica.metadata.space.executor import PlanExecutor, Selector
@@ -43,7 +43,6 @@ from replica.metadata.space.reports import Deletion, Progress, ignore_progress
 from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.database import reclaiming
 from replica.metadata.storage.file_paths import PARENTS, STORE_ID, STORES, confined_directory, parse_path, prefix_tag
-from replica.metadata.storage.keys import EdgeCode
 from replica.teams import ROOT_PREFIX
 
 GRACE_S: Final = 7 * 86_400.0
@@ -74,6 +73,7 @@ class GarbageCollector:
         grace_s: float = GRACE_S,
         keep_checkpoints: int | None = None,
         pattern: str | None = None,
+        purge_cut_off: bool = False,
         keep_traces_s: float | None = None,
         unregistered: bool = False,
         legacy: bool = False,
@@ -89,7 +89,7 @@ class GarbageCollector:
         Args:
             dry_run: change nothing, and return what would happen.
             grace_s: leave what was deleted less than this long ago; by default a week.
-            keep_checkpoints, pattern: also `prune` every run.
+            keep_checkpoints, pattern, purge_cut_off: also `prune` every run.
             keep_traces_s: also delete the traces that began longer ago than this, with their assessments.
             unregistered: also remove uploads that no artifact ever had, except those of live runs. A spool that still
                 holds the record of one loses that file.
@@ -103,7 +103,12 @@ class GarbageCollector:
         """
         if pattern is not None and keep_checkpoints is None:
             raise InvalidValue("a pattern selects checkpoints, so it needs the number of them to keep")
-        keep = 0 if keep_checkpoints is None else validate_retention(keep_checkpoints, pattern)
+        if purge_cut_off and keep_checkpoints is None:
+            raise InvalidValue("purging what resumes have cut off is part of pruning, so it needs the number to keep")
+        checkpoints = None
+        if keep_checkpoints is not None:
+            keep = validate_retention(keep_checkpoints, pattern)
+            checkpoints = partial(self._superseded, Retention(keep, pattern, purge_cut_off=purge_cut_off))
         policy = msgspec.structs.replace(
             await default_policy(self._db, storage_options, artifacts),
             before_ms=None if grace_s == 0 else _period_start_ms("the grace period", grace_s),
@@ -114,7 +119,7 @@ class GarbageCollector:
         expired_ms = None if keep_traces_s is None else _period_start_ms("the retention of traces", keep_traces_s)
         report, progress = Deletion(dry_run=dry_run), progress or ignore_progress
         with reclaiming():
-            await self._collect(policy, partial(self._superseded, keep, pattern) if keep else None, report, progress)
+            await self._collect(policy, checkpoints, report, progress)
         await self._collect_traces(policy, expired_ms, report, progress)
         store = self._backend.files.identity.id  # read for the survey
         await asyncio.to_thread(self._remove_abandoned, store, policy, report)
@@ -214,12 +219,11 @@ class GarbageCollector:
                 due.append(obj.id)
         return due
 
-    async def _superseded(self, keep: int, pattern: str | None, revision: int) -> list[int]:
+    async def _superseded(self, retention: Retention, revision: int) -> list[int]:
         runs = [run.id async for run in self._objects(lambda typedef: typedef.kind == "execution", revision)]
 
         async def select(run: int) -> list[int]:
-            outputs = await self._backend.reader.neighbours(run, EdgeCode.OUTPUTS, revision, Artifact)
-            return await read_superseded(self._backend, outputs, keep, pattern, revision)
+            return await select_pruned(self._backend, run, retention, revision)
 
         return [identity for ids in await map_concurrently(select, runs, GROUPS_IN_FLIGHT) for identity in ids]
 

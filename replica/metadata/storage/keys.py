@@ -78,6 +78,8 @@ class ArchiveSection:
     LATE: Final = b"l"
     MEDIA: Final = b"m"
     PARAMS: Final = b"p"
+    SHARED: Final = b"s"
+    LATER_VALUES: Final = b"v"
 
 
 EDGE_CODES: Final[dict[EdgeKind, tuple[bytes, bytes]]] = {

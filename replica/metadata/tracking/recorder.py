@@ -23,11 +23,11 @@ from replica.datasets.interfaces import OpenedVersion
 from replica.metadata.arguments import as_dict, as_text, id_of
 from replica.metadata.assets.aliases import model_aliases
 from replica.metadata.errors import InvalidValue
-from replica.metadata.lifecycle.records import RETENTION_FORMAT, Header
+from replica.metadata.lifecycle.records import LATER_VALUES_FORMAT, RETENTION_FORMAT, Header
 from replica.metadata.metrics.names import flatten_metric
 from replica.metadata.metrics.points import validate_metric_name, validate_metric_value, validate_step
 from replica.metadata.metrics.series import STEP_MAX
-from replica.metadata.model import TRACEBACK_TAGS, Artifact, Best, Ref, now_ms
+from replica.metadata.model import TRACEBACK_TAGS, UNALIGNED_PROPERTY, Artifact, Best, Ref, now_ms
 from replica.metadata.objects.params import PARAMS_MAX, batches, flatten
 from replica.metadata.objects.tags import TAGS_MAX, convert_tags
 from replica.metadata.properties import validate_custom
@@ -47,6 +47,7 @@ from replica.metadata.tracking.artifacts.files import (
 from replica.metadata.tracking.artifacts.images import is_array
 from replica.metadata.tracking.artifacts.media import MediaEncoder
 from replica.metadata.tracking.capture.redaction import REDACTED, TextMask, find_secrets, redact
+from replica.metadata.tracking.saved_versions import MODEL_METRICS_MAX, SavedVersions
 from replica.metadata.tracking.settings import logger
 from replica.metadata.tracking.spooling.records import Checkpoint, Input, LoggedFile, Params, Points, Tags
 from replica.metadata.tracking.spooling.spool import LogKind, LogWriter
@@ -54,7 +55,6 @@ from replica.metadata.tracking.spooling.spool import LogKind, LogWriter
 NAMES_CACHED_MAX: Final = 100_000
 PROBLEMS_SHOWN: Final = 5
 NOTES_MAX: Final = 1000
-MODEL_METRICS_MAX: Final = 128
 TAGS_PER_RECORD: Final = TAGS_MAX // 2
 REPLAY_BYTES_MAX: Final = 32 << 20
 POINT_BYTES: Final = 300
@@ -120,7 +120,10 @@ class Recorder:
 
     def __init__(self, directory: Path, kind: LogKind, header: Header, config: RunConfig) -> None:
         self.log = LogWriter(directory, kind, header)
-        self.files = FileQueue(lambda: LogWriter(directory, "files", self.header), self.warn_once)
+        self._saved = SavedVersions(self.warn_once)
+        self.files = FileQueue(
+            lambda: LogWriter(directory, "files", self.header), self.warn_once, self._saved.current_metrics
+        )
         self.directory, self.header, self.config = directory, header, config
         self.find_root: Callable[[], RootAccess | None] | None = None
         """Calls `Flusher.find_root`. None if the process has no connection."""
@@ -181,7 +184,10 @@ class Recorder:
             else:
                 self._add_values(checked, name, value, (step, relative) if media else None, skip_invalid=skip_invalid)
         if checked:
-            self.log.append(record := Points(step, time.time_ns() // 1_000_000, checked, relative))
+            versions = None if system else self._saved.match(step, relative, checked)
+            if versions and self._saved.decides_retention:
+                self.log.require_format(LATER_VALUES_FORMAT)
+            self.log.append(record := Points(step, time.time_ns() // 1_000_000, checked, relative, versions))
             if not system:
                 self._last_points = record
                 self._last_values.update(checked)
@@ -381,9 +387,19 @@ class Recorder:
         if step is None and type(stated) is int and abs(stated) <= STEP_MAX:
             step = stated
         checkpoint = msgspec.structs.replace(self._checkpoint(step, metrics, directions), is_best=best)
-        record = LoggedFile(
-            name, f"m-{uuid.uuid4().hex}", model=True, aliases=full, properties=properties, checkpoint=checkpoint
+        external_id = f"m-{uuid.uuid4().hex}"
+        unaligned = self._saved.add(
+            name,
+            external_id,
+            checkpoint,
+            has_own_metrics=metrics is not None,
+            logged=self._last_values,
+            last=self._last_points,
         )
+        if unaligned:
+            self.log.require_format(LATER_VALUES_FORMAT)
+            properties = properties | {UNALIGNED_PROPERTY: unaligned}
+        record = LoggedFile(name, external_id, model=True, aliases=full, properties=properties, checkpoint=checkpoint)
         return self._file(path, record, keep, None, background=background)
 
     def _checkpoint(

@@ -261,8 +261,10 @@ class Run:
         Args:
             aliases: ``"production"`` points ``name@production`` at this version.
             step: by default the property ``step``, or else the last step that this process has logged.
-            metrics: the version's own; by default the run's last values up to that step.
-            keep: then purge all but the run's last ``keep`` versions of this model, as `AsyncMetadata.prune` does.
+            metrics: the version's own. By default it gets the run's last values up to that step, and those that this
+                process logs afterwards at exactly that step. With ``metrics``, only a missing ``keep_best`` one follows.
+            keep: then purge all but the run's last ``keep`` versions of this model. Those that a resume has cut off
+                are neither counted nor purged.
             keep_best: with ``{"val_loss": "min"}``, ``keep`` spares the run's best version by that metric.
             best: this is the run's best version so far. ``keep`` spares the last one that was logged so.
             background: as for `log_artifact`. Versions are numbered in the order of the calls.

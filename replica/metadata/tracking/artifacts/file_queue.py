@@ -15,7 +15,7 @@ from weakref import WeakSet
 
 from replica.client.errors import Unavailable
 from replica.metadata.lifecycle.records import MEDIA_FORMAT, RETENTION_FORMAT
-from replica.metadata.space.checkpoints import best_index, checkpoint_directory
+from replica.metadata.space.checkpoints import best_candidates, checkpoint_directory
 from replica.metadata.tracking.artifacts.file_copies import FileCopies
 from replica.metadata.tracking.artifacts.file_uploader import (
     FileRegistrar,
@@ -56,7 +56,13 @@ class _Schedule:
 class FileQueue:
     """Thread-safe. Its log is created for the first file, and removed whenever it is drained."""
 
-    def __init__(self, create_log: Callable[[], LogWriter], warn_once: Callable[[str, str], None]) -> None:
+    def __init__(
+        self,
+        create_log: Callable[[], LogWriter],
+        warn_once: Callable[[str, str], None],
+        current_metrics: Callable[[str], dict[str, dict[str, float]]] = lambda _: {},
+    ) -> None:
+        self._current_metrics = current_metrics
         self.log: LogWriter | None = None
         self.execute: Callable[[FileWork], None] | None = None
         """Uploads the process's earlier records, and then runs the work. None if the process has no connection."""
@@ -167,10 +173,12 @@ class FileQueue:
         else:
             series = [file for file in self._files if same_series(file.record, newest)]
         spared = [file for file in series if file.record.checkpoint.is_best][-1:]
-        metrics = [file.record.checkpoint.metrics for file in series]
+        current = self._current_metrics(newest.name) if newest.checkpoint.keep_best else {}
+        metrics = [current.get(file.record.external_id, file.record.checkpoint.metrics) for file in series]
+        properties = [file.record.properties for file in series]
         for name, direction in newest.checkpoint.keep_best.items():
-            spared += [file for file in series if name not in file.record.checkpoint.metrics]
-            spared.append(series[best_index(metrics, name, direction)])
+            spared += [file for file, own in zip(series, metrics, strict=True) if name not in own]
+            spared += [series[index] for index in best_candidates(metrics, properties, name, direction)]
         moved: set[str] = set()
         for age, file in enumerate(reversed(series)):
             is_stuck = self._files[file].background and (self.outage or file.error) and file is not self._in_flight

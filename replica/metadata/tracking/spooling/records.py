@@ -9,6 +9,7 @@ from typing import Any, TypeAlias
 import msgspec
 
 from replica.metadata.assets.media_names import parse_media_name
+from replica.metadata.attempts.later_values import LaterValues
 from replica.metadata.attempts.media import DEFAULT_STEP_PROPERTY
 from replica.metadata.errors import RunLost
 from replica.metadata.lifecycle.records import Begin, End, Header  # noqa: F401 - pickles of runs name them here
@@ -25,6 +26,8 @@ class Points(msgspec.Struct, frozen=True, array_like=True, tag=0, omit_defaults=
     values: dict[str, float]
     relative: bool = False
     """The step counts from `Attempt.first_step`, which was not known yet."""
+    versions: dict[str, list[str]] | None = None
+    """The names of the values that also belong to versions which were saved at this step, by external id."""
 
 
 class Params(msgspec.Struct, frozen=True, array_like=True, tag=1):
@@ -152,3 +155,13 @@ def default_steps(records: Sequence[Record]) -> list[Series]:
     """Return the default steps that still count from the attempt's first, as points without a value."""
     series = to_series([record for record in records if isinstance(record, Points) and record.relative], 0)
     return [(name, [Point(point.step, 0.0) for point in points]) for name, points in series]
+
+
+def later_values(records: Sequence[Record]) -> LaterValues:
+    """Return the values that belong to versions which were saved before them."""
+    later: LaterValues = {}
+    for record in records:
+        if isinstance(record, Points) and record.versions:
+            for external_id, names in record.versions.items():
+                later.setdefault(external_id, {}).update((name, record.values[name]) for name in names)
+    return later

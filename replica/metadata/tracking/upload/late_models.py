@@ -11,10 +11,12 @@ from collections.abc import Callable
 from typing import Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from replica.metadata.assets.aliases import decode_change, decode_stamp
 from replica.metadata.assets.ordering import AliasChange, Stamp
 from replica.metadata.assets.references import LATEST
+from replica.metadata.attempts.later_values import move_notes
 from replica.metadata.attempts.records import StoredAttempt
 from replica.metadata.attempts.version_metrics import VersionMetrics
 from replica.metadata.backend import Backend
@@ -35,16 +37,24 @@ SPOOL_DIGITS: Final = 8
 """How much of a spool's key a position and a stamp keep."""
 
 
+class RunOutputs(msgspec.Struct):
+    """What a process's two uploaders, for records and for files, both know about its models."""
+
+    withheld: dict[str, str] = {}
+    """For each alias that was not moved, the external id of the last model that was logged with it."""
+    has_notes: bool = False
+    """Values that follow their version have been uploaded. Otherwise no transaction looks for their notes."""
+
+
 class OutputRegistrar:
     """Registers one run's files and models. With ``replay``, all of them are late."""
 
-    def __init__(self, report: Callable[[str], object], withheld: dict[str, str], *, replay: bool) -> None:
+    def __init__(self, report: Callable[[str], object], shared: RunOutputs, *, replay: bool) -> None:
         self._report, self._replay = report, replay
         self._uncommitted: dict[str, str] = {}
         self._notes: dict[str, str] = {}
         """The last report about each alias or model; empty if there is nothing to report."""
-        self._withheld = withheld
-        """For each alias that was not moved, the external id of the last model that was logged with it."""
+        self._shared, self._withheld = shared, shared.withheld
 
     async def write(
         self, backend: Backend, txn: TransactionBuilder, header: Header, record: LoggedFile, aside: str, **fields: Any
@@ -56,6 +66,9 @@ class OutputRegistrar:
                 it is not the latest checkpoint. A model that moves an alias or is the run's best is still a version.
         """
         name, run, latest = record.name, header.id, f"{record.name}@{LATEST}"
+        if record.model and self._shared.has_notes:
+            metrics = record.checkpoint.metrics | await move_notes(backend, txn, run, record.external_id)
+            record = replace(record, checkpoint=replace(record.checkpoint, metrics=metrics))
         fields |= await self._read_fields(backend, txn, header, record)
         own, seen = self._own_change(header, record)
         is_late = self._replay or now_ms() - record.time_ms > LATE_MS
@@ -160,6 +173,8 @@ def attempt_keys(backend: Backend, header: Header) -> list[bytes]:
     """Return the key of the attempt that a process belongs to, unless no other attempt can precede it."""
     if header.attempt is not None:
         return [backend.keys.attempt(header.id, header.attempt.owner)]
+    if header.guest_of:
+        return [backend.keys.attempt(header.id, header.guest_of)]
     return [backend.keys.attempt(header.id, header.key)] if header.turn else []
 
 

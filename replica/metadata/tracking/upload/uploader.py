@@ -23,6 +23,7 @@ from replica.kv.operations import Simple
 from replica.metadata.attempts.creation import built_in_types, create_run, prepare_run, record_spool
 from replica.metadata.attempts.forks import without_required_source
 from replica.metadata.attempts.late_attempts import merge_late_attempts
+from replica.metadata.attempts.later_values import move_notes
 from replica.metadata.attempts.media import (
     ATTEMPT_PROPERTY,
     DEFAULT_STEP_PROPERTY,
@@ -60,7 +61,7 @@ from replica.metadata.model import (
 )
 from replica.metadata.objects import staging
 from replica.metadata.objects.params import put_params, write_params
-from replica.metadata.space.checkpoints import read_superseded
+from replica.metadata.space.checkpoints import read_superseded, without_cut_off
 from replica.metadata.space.deleter import default_policy, delete_selection
 from replica.metadata.space.planner import Scope
 from replica.metadata.space.reports import REASONS
@@ -84,12 +85,13 @@ from replica.metadata.tracking.spooling.records import (
     Tags,
     default_steps,
     file_with_absolute_step,
+    later_values,
     to_series,
     with_absolute_step,
 )
 from replica.metadata.tracking.spooling.spool import Batch, Log
 from replica.metadata.tracking.upload.backfill import Backfill, plan_backfill
-from replica.metadata.tracking.upload.late_models import OutputRegistrar, attempt_keys
+from replica.metadata.tracking.upload.late_models import OutputRegistrar, RunOutputs, attempt_keys
 from replica.metadata.tracking.upload.losses import predates_restore, report_gap, require_files, require_input
 from replica.platforms import now
 
@@ -136,7 +138,7 @@ class Uploader:
         replay: bool = False,
         on_transfer: Callable[[], None] = lambda: None,
         live: Recorder | None = None,
-        withheld: dict[str, str] | None = None,
+        shared: RunOutputs | None = None,
     ) -> None:
         self.backend = backend
         self.header = header
@@ -163,9 +165,8 @@ class Uploader:
         self._late_inputs: set[str] = set()
         self._checked_inputs: set[int] = set()
         self._inputs_with_replaced_role: set[int] = set()
-        self._withheld = {} if withheld is None else withheld
-        """The models that ``keep=`` spares. Shared with the uploader for files, which prunes too."""
-        self._outputs = OutputRegistrar(report, self._withheld, replay=replay)
+        self._shared = RunOutputs() if shared is None else shared
+        self._outputs = OutputRegistrar(report, self._shared, replay=replay)
         self._for_files: Uploader | None = None
         self._positions: dict[int, Position] = {}
         self._verified = heartbeat is not None and header.id != 0
@@ -337,7 +338,7 @@ class Uploader:
                 self.header,
                 storage_options=self._storage_options,
                 live=self._live,
-                withheld=self._withheld,
+                shared=self._shared,
             )
         await self._for_files.while_answered(work(self._for_files), timeout_s)
 
@@ -422,9 +423,12 @@ class Uploader:
         def key(section: bytes) -> bytes:
             return self.backend.keys.archive(self.header.id, archive_keys.uploaded_block(section, writer, revision))
 
-        if hidden:
-            return [Put(key(ArchiveSection.HIDDEN), encode_block(attempt, series))]
         writes: list[Simple] = []
+        if later := later_values(records):
+            writes.append(Put(key(ArchiveSection.LATER_VALUES), encode(later)))
+            self._shared.has_notes = True
+        if hidden:
+            return [*writes, Put(key(ArchiveSection.HIDDEN), encode_block(attempt, series))]
         if self._replay and (defaults := default_steps(records)):
             writes.append(Put(key(ArchiveSection.DEFAULT_STEPS), encode_block(attempt, defaults)))
         if self.backfill is not None:
@@ -481,6 +485,7 @@ class Uploader:
             self._answered_at = now()
             outputs = await backend.reader.neighbours(run, EdgeCode.OUTPUTS, revision, Artifact)
             own = [output for output in outputs if bool(output.asset) == record.model]
+            own = await without_cut_off(backend, run, own, revision)
             ids = await read_superseded(
                 backend, own, record.keep, record.pattern, revision, keep_best=record.checkpoint.keep_best
             )
@@ -684,6 +689,8 @@ class Uploader:
 
         async def write(txn: TransactionBuilder) -> list[int]:
             is_first = await write_result(backend, txn, header, end, needs_lease=needs_lease)
+            if self._shared.has_notes:
+                await move_notes(backend, txn, header.id)
             return await publication.write(txn) if is_first else []
 
         action = "complete execution" if end.state == COMPLETE else "end execution"

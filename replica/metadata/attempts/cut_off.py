@@ -1,0 +1,66 @@
+"""Which of a run's versions and checkpoint files a resume has cut off. No I/O.
+
+An output belongs to the attempt that logged it. It is *cut off* if a later attempt went back to before it, so that the
+run's curves no longer lead to it. That follows from the list of attempts, so it is stored nowhere, and is the same in
+whatever order spools arrive and whichever release has resumed the run.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from replica.metadata.attempts.records import CREATOR, StoredAttempt, have_diverged
+from replica.metadata.model import RESERVED, Artifact, late_attempt
+
+CURVE_STEP_PROPERTY: Final = RESERVED + "curve_step"
+"""Where the curves were when a version was saved, if its own step counts something else, as Lightning's step counts
+the updates of all optimizers."""
+
+
+def stated_step(version: Artifact) -> int | None:
+    """Return the recorded step, or else the property in which the framework loggers have always stated it."""
+    stated = version.custom.get("step")
+    return stated if version.step is None and type(stated) is int else version.step
+
+
+def find_owner(output: Artifact, attempts: Sequence[StoredAttempt]) -> StoredAttempt:
+    """Return the attempt that logged an output, given a list `with_creator`."""
+    if output.position is not None:
+        time_ms = output.position.attempt_ms
+    else:  # MLflow's clients and release 0.5.0 record no position
+        time_ms = late_attempt(output) or output.create_time_ms
+    started = [attempt for attempt in attempts if attempt.time_ms <= time_ms]
+    # The creator of a run without a key had no record, and so no time, when it logged.
+    return started[-1] if started else next(attempt for attempt in attempts if attempt.id == CREATOR)
+
+
+def is_cut_off(output: Artifact, attempts: Sequence[StoredAttempt]) -> bool:
+    """Return True if a later attempt has started over, or has resumed below the output's step.
+
+    A version *at* that step stays: it is the checkpoint from which Lightning resumes. Nothing is known about an output
+    without a step, such as a file, so only ``step=0`` cuts it off.
+    """
+    owner = find_owner(output, attempts)
+    later = [each for each in attempts if each.order > owner.order and not have_diverged(owner, each)]
+    resumed_at = [each.step for each in later if each.step is not None]
+    step = output.custom.get(CURVE_STEP_PROPERTY)
+    if type(step) is not int:
+        step = stated_step(output) if output.asset else None
+    return 0 in resumed_at or (step is not None and any(step > each for each in resumed_at))
+
+
+def split_cut_off(
+    outputs: Iterable[Artifact], attempts: Sequence[StoredAttempt]
+) -> tuple[list[Artifact], dict[str, list[Artifact]]]:
+    """Return the outputs that the run's curves lead to, and those that are cut off, by the id of their attempt."""
+    if len(attempts) < 2:
+        return list(outputs), {}
+    current: list[Artifact] = []
+    cut_off: dict[str, list[Artifact]] = {}
+    for output in outputs:
+        if is_cut_off(output, attempts):
+            cut_off.setdefault(find_owner(output, attempts).id, []).append(output)
+        else:
+            current.append(output)
+    return current, cut_off

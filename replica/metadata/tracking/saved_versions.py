@@ -1,0 +1,179 @@
+"""What a process remembers of the versions that it has saved, to match the values that it logs afterwards. No I/O.
+
+A version starts with a copy of the process's last values. In a loop that saves and then validates, that copy has the
+previous epoch's loss. Only the process knows which came first, the save or the value, so it records that here:
+
+- A value at exactly a version's step is that version's, unless the caller gave one.
+- A ``keep_best`` metric that follows its save at another step is *unaligned*: a version's copy may then describe the
+  version before it, and retention spares both.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Collection, Mapping
+from typing import Final, TypeAlias
+
+import msgspec
+
+from replica.metadata.tracking.spooling.records import Checkpoint, Points
+
+MODEL_METRICS_MAX: Final = 128
+
+STEPS_MAX: Final = 1000
+"""A model's versions at this many steps, the newest, still receive values."""
+
+_Step: TypeAlias = tuple[int | None, bool]
+"""A step, and whether it counts from the attempt's first."""
+
+
+class _Save(msgspec.Struct, kw_only=True):
+    external_id: str
+    number: int
+    step: _Step
+    metrics: dict[str, float]
+    keep_best: Collection[str]
+    open_names: Collection[str] | None
+    """The metrics that it may still receive; None for all."""
+    logged_before: Collection[str]
+    """The metrics that the process had logged by then."""
+    last_before: Collection[str]
+    first_after: Collection[str] | None = None
+    """The metrics of the calls of ``log`` right before it and right after it."""
+
+
+class _Series:
+    """The saves of one model."""
+
+    def __init__(self, first: _Save) -> None:
+        self.newest = first
+        self.by_step = {first.step: [first]}
+        self.unaligned: set[str] = set()
+        self._steps: dict[str, _Step] = {}
+        """The last step of each metric that was logged since the newest save."""
+        self._open_from: dict[str, int] = {}
+        """For each metric, the number of the oldest save that may still receive it."""
+
+    def match(self, step: _Step, values: Mapping[str, float]) -> list[tuple[_Save, list[str]]]:
+        """Give the saves at a step their values, and return them with the names."""
+        self._steps.update(dict.fromkeys(values, step))
+        if self.newest.first_after is None:
+            self.newest.first_after = values
+        matches = []
+        for save in self.by_step.get(step, ()):
+            names = []
+            for name, value in values.items():
+                if self._accepts(save, name):
+                    save.metrics[name] = value
+                    names.append(name)
+            if names:
+                matches.append((save, names))
+        return matches
+
+    def _accepts(self, save: _Save, name: str) -> bool:
+        if save.open_names is not None and name not in save.open_names:
+            return False
+        if save.number < self._open_from.get(name, 0) and save.step != self.newest.step:
+            return False
+        return name in save.metrics or name in save.keep_best or len(save.metrics) < MODEL_METRICS_MAX
+
+    def find_unaligned(self, save: _Save) -> list[str]:
+        """Return the ``keep_best`` metrics whose last values look like the validation of the save before this one."""
+        previous, found = self.newest, []
+        for name in save.keep_best:
+            step = self._steps.get(name)
+            if step is None or step in self.by_step:
+                continue
+            follows_save = name in (previous.first_after or ())
+            if name not in previous.logged_before:
+                # Of "save 400, train, validate 500, save 500", the value is plainly the second save's.
+                is_unaligned = follows_save or step != save.step
+            else:
+                # A check before the training has logged it first. Then "train, save, validate" still shows the order.
+                is_unaligned = follows_save and step != save.step and name not in previous.last_before
+            if is_unaligned:
+                found.append(name)
+        return found
+
+    def add(self, save: _Save) -> None:
+        """Add the next save."""
+        self.by_step.setdefault(save.step, []).append(save)
+        # A metric that is logged where nothing was saved may count epochs while the versions count batches. Its
+        # epoch 99 must not reach the version of batch 99.
+        self._open_from |= {name: save.number for name, step in self._steps.items() if step not in self.by_step}
+        self.newest, self._steps = save, {}
+        if len(self.by_step) > STEPS_MAX:
+            del self.by_step[next(iter(self.by_step))]
+
+
+class SavedVersions:
+    """The saves of one process. Thread-safe."""
+
+    def __init__(self, warn_once: Callable[[str, str], None]) -> None:
+        self._warn_once = warn_once
+        self._series: dict[str, _Series] = {}
+        self._lock = threading.RLock()  # a signal handler may log
+        self.decides_retention = False
+        """A version has received a value of one of its ``keep_best`` metrics."""
+
+    def add(
+        self,
+        model: str,
+        external_id: str,
+        checkpoint: Checkpoint,
+        *,
+        has_own_metrics: bool,
+        logged: Collection[str],
+        last: Points | None,
+    ) -> list[str]:
+        """Note a save, given the metrics that were ``logged`` so far. Returns its unaligned metrics."""
+        open_names: Collection[str] | None = None
+        if not checkpoint.metrics:
+            open_names = ()  # readers look up its values in the curves, and would stop if it had a copy of one
+        elif has_own_metrics:
+            open_names = checkpoint.keep_best.keys() - checkpoint.metrics.keys()
+        with self._lock:
+            series = self._series.get(model)
+            save = _Save(
+                external_id=external_id,
+                number=0 if series is None else series.newest.number + 1,
+                step=(checkpoint.step, checkpoint.relative),
+                metrics=dict(checkpoint.metrics),
+                keep_best=checkpoint.keep_best,
+                open_names=open_names,
+                logged_before=[name for name in checkpoint.keep_best if name in logged],
+                last_before=() if last is None else last.values,
+            )
+            if series is None:
+                self._series[model] = _Series(save)
+                return []
+            if not has_own_metrics:
+                series.unaligned.update(series.find_unaligned(save))
+            series.add(save)
+            unaligned = [] if has_own_metrics else sorted(series.unaligned.intersection(checkpoint.keep_best))
+        for name in unaligned:
+            self._warn_once(
+                f"unaligned {model!r} {name!r}",
+                f"{name!r} is logged after a version of {model!r} is saved, and at another step, so each version may "
+                "have the value of the one before it. keep_best= spares both candidates. To rank them rightly, give "
+                "log_model and log the same step=, or validate first and pass metrics= to log_model",
+            )
+        return unaligned
+
+    def match(self, step: int, relative: bool, values: Mapping[str, float]) -> dict[str, list[str]] | None:
+        """Return the names of those values that belong to saved versions, by external id; usually None."""
+        if not self._series:
+            return None
+        matched = {}
+        with self._lock:
+            for series in self._series.values():
+                for save, names in series.match((step, relative), values):
+                    matched[save.external_id] = names
+                    self.decides_retention |= any(name in save.keep_best for name in names)
+        return matched or None
+
+    def current_metrics(self, model: str) -> dict[str, dict[str, float]]:
+        """Return the metrics that a model's versions have by now, by external id."""
+        with self._lock:
+            saves = self._series[model].by_step.values() if model in self._series else ()
+            return {save.external_id: dict(save.metrics) for at_step in saves for save in at_step}
