@@ -49,8 +49,8 @@ class SynodLogger(pl.loggers.Logger):  # type: ignore[misc]
     Args:
         name: the run's name.
         checkpoints: the name of a model. Each checkpoint of a ``ModelCheckpoint`` becomes its next version.
-        keep: purge all but this many of the run's checkpoints, the latest. The best one of the first
-            ``ModelCheckpoint`` with a ``monitor`` stays too.
+        keep: purge all but this many of the run's checkpoints, the latest. The best one of each
+            ``ModelCheckpoint`` with a ``monitor`` stays too, and so do those that a resume has cut off.
         save_dir: replaces the trainer's ``default_root_dir`` for checkpoints, profiles and ``LightningCLI``'s file.
         fork: a training from another run's checkpoint always starts a fork: a new run that is linked to that one.
         options: those of `synod.start_run`, such as ``experiment``, ``key``, ``tags`` and ``capture_output``; not
@@ -198,7 +198,7 @@ class _Hooks(pl.Callback):  # type: ignore[misc]
         if self._is_waiting and self._is_logging():
             self.tracker().select(saved, resumes=True, step=step)
             if self._checkpoints is not None and self._trainer.is_global_zero:
-                self._checkpoints.recover(str(self._trainer.ckpt_path), checkpoint.get("global_step", 0))
+                self._checkpoints.recover(str(self._trainer.ckpt_path), checkpoint.get("global_step", 0), step)
         elif self.is_running and not self._is_fitting and self.tracker().select_evaluation(saved, step):
             self._evaluated_step = step
 

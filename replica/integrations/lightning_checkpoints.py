@@ -11,6 +11,7 @@ import tempfile
 from collections.abc import Mapping
 from concurrent.futures import Future
 from contextlib import suppress
+from functools import partial
 from pathlib import Path, PurePosixPath
 from typing import Any, NamedTuple
 
@@ -29,6 +30,8 @@ class _Checkpoint(NamedTuple):
     """The local files of this step, each of which has a marker."""
     recovered_key: str | None = None
     """The key of the killed job's run. A fork of that run does not store the checkpoint."""
+    curve_step: int | None = None
+    """The step that loggers received then. With several optimizers, ``step`` is a multiple of it."""
 
 
 class CheckpointQueue:
@@ -36,8 +39,8 @@ class CheckpointQueue:
 
     def __init__(self, trainer: Any, tracker: TrainerRun) -> None:
         self._trainer, self._tracker = trainer, tracker
-        self._monitor = next((each for each in trainer.checkpoint_callbacks if getattr(each, "monitor", None)), None)
-        """The callback that says which checkpoint is the best."""
+        self._monitors = [each for each in trainer.checkpoint_callbacks if getattr(each, "monitor", None)]
+        """``keep`` spares the best checkpoint of each. That of the first is also marked as the run's best."""
         self._step = self._stored_step = -1
         self._metrics: dict[str, Any] = {}
         """What was logged at `_step`. The trainer's ``callback_metrics`` also has values of earlier weights."""
@@ -52,18 +55,18 @@ class CheckpointQueue:
         """True if a checkpoint waits for `store`."""
         return self._pending is not None
 
-    def recover(self, path: str, step: int) -> None:
+    def recover(self, path: str, step: int, curve_step: int) -> None:
         """Queue the checkpoint from which the trainer resumes, if the job that wrote it has not stored it."""
         with suppress(OSError, ValueError):
             key, marked_step, metrics, is_best, files = json.loads(_marker_of(path).read_text())
             if marked_step == step:
                 self._step, self._metrics = step, metrics
-                self._pending = _Checkpoint(path, step, metrics, is_best, (path, *files), key)
+                self._pending = _Checkpoint(path, step, metrics, is_best, (path, *files), key, curve_step)
 
     def _write_markers(self) -> None:
         if self._pending is None or self._pending.step != self._step or self._pending.recovered_key:
             return
-        _, step, metrics, is_best, files, _ = self._pending
+        _, step, metrics, is_best, files, *_ = self._pending
         numbers = {name: value for name, value in metrics.items() if isinstance(value, int | float)}
         content = json.dumps([self._tracker.identity["key"], step, numbers, is_best, files])
         for file in files:
@@ -88,8 +91,9 @@ class CheckpointQueue:
         self.note_metrics({"epoch": self._trainer.current_epoch})
         if path in callback.best_k_models:
             self._metrics.setdefault(callback.monitor, float(callback.best_k_models[path]))
-        self._pending = self._pending or _Checkpoint(path, step, self._metrics)
-        if self._monitor is not None and self._monitor.best_model_path == path:
+        curve_step = self._trainer.fit_loop.epoch_loop._batches_that_stepped
+        self._pending = self._pending or _Checkpoint(path, step, self._metrics, curve_step=curve_step)
+        if self._monitors and self._monitors[0].best_model_path == path:
             self._pending = self._pending._replace(is_best=True)
         if "://" not in path:
             self._pending = self._pending._replace(files=(*self._pending.files, path))
@@ -118,12 +122,13 @@ class CheckpointQueue:
             copy.result()
 
     def _copy_to_spool(self, checkpoint: _Checkpoint, writer: Any) -> None:
-        path, step, metrics, is_best, files, _ = checkpoint
-        monitor = self._monitor and {self._monitor.monitor: self._monitor.mode}
+        path, step, metrics, is_best, files, _, curve_step = checkpoint
+        monitors = {each.monitor: each.mode for each in self._monitors}
+        log = partial(self._tracker.log_checkpoint, is_best=is_best, monitor=monitors, curve_step=curve_step)
         if getattr(writer, "_error", None) is not None:  # the path may still hold an earlier step
             logger.warning("the checkpoint of step %d is not stored, because Lightning could not write it", step)
         elif "://" not in path:
-            self._tracker.log_checkpoint(path, step, metrics, is_best=is_best, monitor=monitor)
+            log(path, step, metrics)
         else:
             with tempfile.TemporaryDirectory(prefix="synod-") as scratch:
                 local = Path(scratch, PurePosixPath(path).name)
@@ -132,7 +137,7 @@ class CheckpointQueue:
                 except Exception as error:  # noqa: BLE001 - each driver has its own errors; none may end a training
                     logger.warning("the checkpoint of step %d is not stored: %r", step, error)
                 else:
-                    self._tracker.log_checkpoint(local, step, metrics, is_best=is_best, monitor=monitor)
+                    log(local, step, metrics)
         for file in files:
             with suppress(OSError):
                 _marker_of(file).unlink()

@@ -20,6 +20,7 @@ from replica.integrations.evaluation import Evaluation, join_evaluation
 from replica.integrations.folds import FoldCounter
 from replica.integrations.worker_reports import WorkerReport
 from replica.metadata import InvalidValue, RunLost, SyncRun, WrongState
+from replica.metadata.attempts.cut_off import CURVE_STEP_PROPERTY
 from replica.metadata.attempts.forks import SOURCE_TAG, STEP_TAG
 from replica.metadata.attempts.key_lookup import external_id_for
 from replica.metadata.fluent import _describe_fork, start_run
@@ -436,17 +437,22 @@ class TrainerRun:
         *,
         is_best: bool = False,
         monitor: Mapping[str, str] | None = None,
+        curve_step: int | None = None,
     ) -> None:
         """Store a checkpoint as the model's next version, in the background.
 
         ``keep`` spares the framework's best, and the best by ``monitor``. They differ if a resume has reset the former.
         """
         assert self.checkpoints is not None
+        properties = {"step": step}
+        # A save inside a batch comes before Lightning counts that batch, so a difference of 1 is the same step.
+        if curve_step is not None and step > curve_step + 1:
+            properties[CURVE_STEP_PROPERTY] = curve_step
         try:
             self.live_run().log_model(
                 path,
                 self.checkpoints,
-                properties={"step": step},
+                properties=properties,
                 step=step,
                 metrics=metrics,
                 best=is_best,

@@ -15,6 +15,7 @@ from transformers import Trainer, TrainerCallback
 
 from replica.integrations.trainer_run import CHECKPOINT_ENTRY, RunOptions, TrainerRun
 from replica.metadata import SyncRun
+from replica.metadata.lifecycle.records import DefaultName
 
 LABEL_MAPS: Final = ("id2label", "label2id")
 """Left out of the parameters, because they have an entry for each class."""
@@ -40,7 +41,7 @@ class SynodCallback(TrainerCallback):  # type: ignore[misc]
     `WrongState`. ``reopen=True`` continues a complete run.
 
     Args:
-        name: the run's name; by default the training argument ``run_name``.
+        name: the run's name; by default the training argument ``run_name``, or the last part of ``output_dir``.
         checkpoints: the name of a model. Each checkpoint's directory becomes its next version. With
             ``load_best_model_at_end``, the best one is stored again at the end, unless it is the latest.
         keep: purge all but this many of the run's checkpoints, the latest. The trainer's best one stays too.
@@ -71,8 +72,8 @@ class SynodCallback(TrainerCallback):  # type: ignore[misc]
     def on_init_end(self, args: Any, *_: Any, **__: Any) -> None:
         """Learn the rank and the run's name."""
         self._tracker.rank = args.process_index
-        if self._name is None and args.run_name not in {"", args.output_dir}:
-            self._name = self._tracker.options["name"] = args.run_name
+        if self._name is None or isinstance(self._name, DefaultName):
+            self._name = self._tracker.options["name"] = _name_of(args)
 
     def on_train_begin(self, args: Any, state: Any, *_: Any, model: Any = None, **__: Any) -> None:
         """Start or resume the run, and log the parameters."""
@@ -182,6 +183,14 @@ class SynodCallback(TrainerCallback):  # type: ignore[misc]
         """Log the metrics of a prediction, which the trainer does not log."""
         self.on_log(args, state, control, logs=metrics)
         self.on_evaluate()
+
+
+def _name_of(args: Any) -> str | None:
+    """Return ``run_name``, or else the name of the output directory, which may differ between a run's attempts."""
+    if args.run_name not in {None, "", args.output_dir}:
+        return str(args.run_name)
+    directory = Path(args.output_dir or "").resolve().name
+    return DefaultName(directory) if directory.isprintable() and directory else None
 
 
 def _logged_at(state: Any, step: int) -> dict[str, Any]:

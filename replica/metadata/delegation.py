@@ -19,11 +19,14 @@ C = TypeVar("C", bound=type)
 _REFERENCE = re.compile(r"See `(\w+)\.(\w+)`(?:\.|: (.+))")
 
 
-def delegate(path: str, method: Callable[Concatenate[Any, P], R]) -> Callable[Concatenate[Any, P], R]:
+def delegate(
+    path: str, method: Callable[Concatenate[Any, P], R], *, destructive: bool = False
+) -> Callable[Concatenate[Any, P], R]:
     """Return a method, with the signature and docstring of ``method``, that calls it on the attribute at ``path``.
 
     An asynchronous method receives ids for the parameters that it declares as `Ref` or ``Iterable[Ref]``, in whatever
     form the caller gave them: the facade's ``backend`` resolves them. A ``Ref | str`` is passed on as it is.
+    For a ``destructive`` method, a name that several objects share is an error, instead of meaning the newest.
     """
     bound = attrgetter(f"{path}.{method.__name__}")
     parameters = list(inspect.signature(method).parameters.values())[1:]
@@ -35,7 +38,12 @@ def delegate(path: str, method: Callable[Concatenate[Any, P], R]) -> Callable[Co
 
     async def resolve(self: Any, args: list[Any], kwargs: dict[str, Any]) -> list[Any]:
         async def identify(ref: Any) -> Any:
-            return await self.backend.resolver.identify(ref, kwargs.get("at")) if needs_lookup(ref) else ref
+            if not needs_lookup(ref):
+                return ref
+            identity = await self.backend.resolver.identify(ref, kwargs.get("at"))
+            if destructive:
+                await self.backend.resolver.require_unique(ref, identity)
+            return identity
 
         for position, name, is_list in references:
             if position >= len(args) and name not in kwargs:

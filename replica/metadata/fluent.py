@@ -18,7 +18,7 @@ from replica.metadata.assets.promotions import PROMOTIONS_MAX
 from replica.metadata.attempts.key_lookup import external_id_for
 from replica.metadata.backend import Backend
 from replica.metadata.errors import InvalidValue, RunLost
-from replica.metadata.lifecycle.records import KEY_TAG, Attempt, Begin, Fork
+from replica.metadata.lifecycle.records import KEY_TAG, Attempt, Begin, DefaultName, Fork
 from replica.metadata.logged_run import Connection, LoggedRun, read_logs
 from replica.metadata.metrics.points import validate_step
 from replica.metadata.model import RUN_TYPE, Artifact, Execution, Promotion, Ref, now_ms
@@ -131,9 +131,10 @@ def start_run(
     Args:
         name: need not be unique.
         params: a mapping, dataclass or argparse namespace; nested values get dotted names.
-        experiment: by default ``default``, and with ``parent`` also the experiments of that run.
+        experiment: by default ``default``, and with ``parent`` or ``fork_from`` also the experiments of that run.
         parent: the parent run.
-        resume: the id of a failed or cancelled run to continue instead.
+        resume: the id of a failed or cancelled run to continue instead. This takes the run from any process that has
+            it; to add an evaluation to a run, use `get_run`.
         key: a name of your choice, such as a job id. The run of this experiment and parent with this key is resumed,
             or else created.
         fork_from: a run, or its id. A new run starts from its ``step`` and is linked to it; it stays untouched.
@@ -174,9 +175,9 @@ def start_run(
         run_tags[RANK_TAG] = str(launch.rank)
     begin = Begin(
         type=RUN_TYPE,
-        name=None if name is None else validate_name("a name", name),
+        **_name_fields(name),
         contexts=[context],
-        inherits_experiments=experiment is None and parent is not None,
+        inherits_experiments=experiment is None and (parent is not None or fork_from is not None),
         parent=_parent_ref(parent),
         parent_external_id=_external_id(parent),
         parent_spool=parent._started._role.header.key if isinstance(parent, SyncRun) and not parent.id else "",
@@ -219,6 +220,12 @@ def _check_continuation(resume: object, key: object, fork_from: object, step: in
         raise InvalidValue("resume= and key= both name the run to continue; pass one of them")
     if resume is not None and offline:
         raise InvalidValue("a run cannot be resumed offline by its id: that needs the store. key= works offline")
+
+
+def _name_fields(name: str | None) -> dict[str, Any]:
+    if isinstance(name, DefaultName):
+        return {"default_name": validate_name("a name", str(name))}
+    return {"name": None if name is None else validate_name("a name", name)}
 
 
 def _parent_ref(parent: SyncRun | Ref | str | None) -> int | str | None:
@@ -309,7 +316,7 @@ def get_run(
     storage_options: Mapping[str, Any] | None = None,
     prefix: str = PREFIX,
 ) -> LoggedRun:
-    """Return a run to read: its parameters, curves, files and models. Nothing is changed.
+    """Return a run to read, or to add an evaluation to. It is not taken over, and its state stays as it is.
 
     Args:
         run: its id, as in the index of `runs`; MLflow's id; its number, as ``"#12"``; or its name.

@@ -1,24 +1,39 @@
-"""`LoggedRun`, the read-only run that `synod.get_run` returns."""
+"""`LoggedRun`, the run that `synod.get_run` returns: to read, and to add an evaluation to."""
 
 from __future__ import annotations
 
+import json
 import os
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from replica.client.options import Options
+from replica.extras import install_command
+from replica.metadata.arguments import as_dict
+from replica.metadata.assets.media_names import parse_media_name
+from replica.metadata.attempts.media import TABLES_TAG, listed_tables
 from replica.metadata.display import object_repr
-from replica.metadata.errors import NotFound
-from replica.metadata.model import EXPERIMENT, SPELLING_TAG_PREFIX, Artifact, Execution, Ref, is_deleted
+from replica.metadata.errors import MissingLibrary, NotFound
+from replica.metadata.guest import join_as_guest
+from replica.metadata.metrics.names import flatten_metric, is_system_metric
+from replica.metadata.metrics.points import validate_step
+from replica.metadata.model import EXPERIMENT, SPELLING_TAG_PREFIX, Artifact, Execution, Ref, is_deleted, now_ms
 from replica.metadata.results import Curves
 from replica.metadata.run_names import find_files, find_run
 from replica.metadata.sync import Metadata
+from replica.metadata.sync_run import SyncRun
 from replica.metadata.tracking.artifacts.files import fetch_files
 from replica.metadata.tracking.capture.logs import LogReader
 from replica.metadata.tracking.connections import CONNECTIONS
+from replica.metadata.tracking.run import run_config
+
+if TYPE_CHECKING:
+    import pandas as pd
 
 R = TypeVar("R")
+
+NAMES_SHOWN: Final = 20
 
 
 class Connection(NamedTuple):
@@ -34,6 +49,9 @@ class Connection(NamedTuple):
 
 class LoggedRun:
     """What a run has logged, from `synod.get_run`. The attributes are as of that call; the methods read the store.
+
+    An evaluation job adds its results with `log`, `log_metrics` and `log_artifact`. Unlike ``resume=``, they take the
+    run from no process and leave its state alone, so its training may be running, or complete.
 
     Attributes:
         id: the run's id.
@@ -69,12 +87,15 @@ class LoggedRun:
         state = f"{self.state} (deleted)" if is_deleted(self.execution) else self.state
         return object_repr("LoggedRun", self.name or self.execution.label, self.id, state, self.metrics)
 
-    def curves(self, *names: str) -> Curves:
-        """Return all points of the named metrics, or of all: ``run.curves("loss").to_pandas()``. Raises `NotFound`."""
-        curves = self._connection.call(lambda metadata: metadata.curves([self.id], names=names or None))
+    def curves(self, *names: str, shared: bool = False) -> Curves:
+        """Return all points of the named metrics, or of all: ``run.curves("loss").to_pandas()``. Raises `NotFound`.
+
+        With ``shared``, a fork's curves start with the beginning that it shares with its source.
+        """
+        curves = self._connection.call(lambda metadata: metadata.curves([self.id], names=names or None, shared=shared))
         if len(curves) < len(names):
             missing = next(name for name in names if all(curve.metric != name for curve in curves))
-            known = ", ".join(list(self.metrics)[:20]) or "none"
+            known = ", ".join(list(self.metrics)[:NAMES_SHOWN]) or "none"
             raise NotFound(f"{self.execution.label} has no metric {missing!r} (available: {known})")
         return curves
 
@@ -94,9 +115,87 @@ class LoggedRun:
         files, options = self._connection.call(lambda md: find_files(md, self.id, name, self._storage_options))
         return fetch_files(files, target, options)
 
+    def table(self, name: str, *, step: int | None = None) -> pd.DataFrame:
+        """Return the table that was logged under a name: at ``step``, or by default the last one.
+
+        The name may also be the file of MLflow's ``log_table``. Raises `NotFound`.
+        """
+        files = self.files()
+        parsed = {path: media for path in files if (media := parse_media_name(path)) and media.kind == "tables"}
+        logged = sorted((media.step, media.time_ms, path) for path, media in parsed.items() if media.key == name)
+        paths = [path for logged_at, _, path in logged if step in {None, logged_at}]
+        if not logged and step is None and name in listed_tables(self._read_tag(TABLES_TAG)):
+            paths = [name]
+        if not paths and logged:
+            steps = ", ".join(str(each[0]) for each in logged[-NAMES_SHOWN:])
+            raise NotFound(f"{self.execution.label} has no table {name!r} at step {step} (its last steps: {steps})")
+        if not paths:
+            known = ", ".join(sorted({media.key for media in parsed.values()})[:NAMES_SHOWN]) or "none"
+            raise NotFound(f"{self.execution.label} has no table {name!r} (available: {known})")
+        return _read_table(self.download(paths[-1]))
+
+    def _read_tag(self, name: str) -> str | None:
+        return self._connection.call(lambda metadata: metadata.tags(self.id).get(name))
+
+    def log_metrics(self, metrics: Mapping[str, Any], step: int | None = None) -> None:
+        """Add numbers to the run's curves, and wait until the store has them. Nested mappings get dotted names.
+
+        The default step is the run's last one. To score one version of a model, use `Metadata.log_metrics` on it.
+
+        Raises:
+            InvalidValue: a value is no number; nothing was added.
+        """
+        at, time_ms = self._step(step), now_ms()
+        points = {name: [(at, value, time_ms)] for name, value in _flatten(metrics)}
+        self._connection.call(lambda metadata: metadata.log_metrics(self.id, points))
+
+    def log(self, values: Mapping[str, Any], /, *, step: int | None = None) -> None:
+        """Like `log_metrics`, but also for images, figures, tables and histograms, as `SyncRun.log` takes them."""
+        if all(isinstance(value, int | float) for _, value in _flatten(values)):
+            self.log_metrics(values, step)
+        else:
+            self._as_guest(lambda run: run.log(values, step=self._step(step)))
+
+    def log_artifact(self, source: Any, name: str | None = None) -> Artifact | None:
+        """Add a file, directory, bytes, figure or image to the run's files. See `SyncRun.log_artifact`."""
+        return self._as_guest(lambda run: run.log_artifact(source, name))
+
+    def _step(self, given: int | None) -> int:
+        if given is not None:
+            return validate_step(given)
+        return max((each.step for name, each in self.summaries.items() if not is_system_metric(name)), default=0)
+
+    def _as_guest(self, log: Callable[[SyncRun], R]) -> R:
+        """Log as a guest for one call, so that a loop over many runs keeps no thread or spool for each."""
+        config = run_config(self._connection.options, storage_options=self._storage_options)
+
+        def visit(metadata: Metadata) -> R:
+            guest = join_as_guest(metadata, self.execution, config, 0)
+            try:
+                return log(guest.run)
+            finally:
+                guest.leave()
+
+        return self._connection.call(visit)
+
     def logs(self) -> str:
         """Return the run's output and tracebacks. See `synod.logs`."""
         return self._connection.call(lambda metadata: read_logs(metadata, self.id, self._storage_options))
+
+
+def _flatten(values: Mapping[str, Any]) -> list[tuple[Any, Any]]:
+    return [pair for name, value in as_dict(values, "values").items() for pair in flatten_metric(name, value)]
+
+
+def _read_table(path: Path) -> pd.DataFrame:
+    try:
+        import pandas as pd
+    except ImportError:
+        raise MissingLibrary(f"a table needs pandas: {install_command('data')}") from None
+    if path.suffix == ".parquet":
+        return pd.read_parquet(path)
+    content = json.loads(path.read_bytes())
+    return pd.DataFrame(content["data"], columns=content["columns"])
 
 
 def read_logs(metadata: Metadata, ref: str | Ref, storage_options: Mapping[str, Any] | None) -> str:

@@ -286,7 +286,8 @@ class Edge(msgspec.Struct, frozen=True, kw_only=True):
 
     - ``input``: from an artifact to the execution that used it.
     - ``output``: from an execution to the artifact that it produced.
-    - ``dependency``: from an artifact to a version derived from it.
+    - ``dependency``: from an artifact to a version derived from it. In `AsyncMetadata.lineage`, also from a run to
+      its fork.
     - ``member``: from an artifact (attribution) or execution (association) to its context.
     - ``parent``: from a context to its parent.
     - ``part``: from an execution to its parent run.

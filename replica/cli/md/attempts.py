@@ -8,7 +8,16 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from replica.cli.exit_status import EXIT_STATUS_HELP
-from replica.cli.md.common import open_metadata, print_table, ref_argument, short, store_options, time_text, to_builtins
+from replica.cli.md.common import (
+    open_metadata,
+    print_table,
+    ref_argument,
+    require_unique,
+    short,
+    store_options,
+    time_text,
+    to_builtins,
+)
 from replica.output import json_text, printable
 
 if TYPE_CHECKING:
@@ -19,7 +28,9 @@ if TYPE_CHECKING:
 @ref_argument
 @click.option("--curves", type=int, metavar="NUMBER", help="Print the points of this attempt, hidden ones included.")
 @click.option("--metric", "names", multiple=True, metavar="NAME", help="With --curves: only this metric; repeatable.")
-@click.option("--detach", type=int, metavar="NUMBER", help="Make this attempt a run of its own.")
+@click.option(
+    "--detach", type=int, metavar="NUMBER", help="Make this attempt a run of its own, with its cut-off checkpoints."
+)
 @store_options
 def attempts(
     *, ref: str, curves: int | None, names: tuple[str, ...], detach: int | None, as_json: bool, **connection: Any
@@ -33,9 +44,10 @@ def attempts(
     from replica.metadata.run_names import find_run
 
     with open_metadata(as_json=as_json, **connection) as metadata:
-        run = find_run(metadata, ref).id
+        found = find_run(metadata, ref)
+        run = found.id
         if detach is not None:
-            detached = metadata.detach_attempt(run, detach)
+            detached = metadata.detach_attempt(require_unique(metadata, ref, found), detach)
             line = f"attempt {detach} is now also {detached.label}, with the id {detached.id}"
             click.echo(json_text(to_builtins(detached)) if as_json else printable(line))
         elif curves is not None:

@@ -56,6 +56,12 @@ def find_ref(metadata: Metadata, ref: str, *, at: int | None = None, prefer_run:
     return find_object(metadata, ref, at=at, prefer_run=prefer_run)
 
 
+def require_unique(metadata: Metadata, ref: str, found: AnyObject) -> AnyObject:
+    """Return what REF names to a destructive command. Raises `InvalidValue` if other objects share that name."""
+    metadata.store.call(lambda inner: metadata._inner(inner).backend.resolver.require_unique(ref, found.id))
+    return found
+
+
 def check_team(store: Store, prefix: str) -> None:
     """Refuse a team's name in place of its prefix, and a misspelled team. Either would create an empty store."""
     from replica.metadata.storage.team_prefixes import find_mistake, intended_team

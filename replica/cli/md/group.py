@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
@@ -32,12 +32,15 @@ from replica.cli.md.runs import metrics, runs
 from replica.cli.md.space import delete, gc, prune, purge, usage
 from replica.cli.md.tracking import cancel, download, logs, sync, takeover
 from replica.cli.md.updates import alias, archive, publish, tag
+from replica.cli.status import table
 from replica.cli.summaries import SummaryGroup
 from replica.output import json_text, printable
 
 if TYPE_CHECKING:
     from replica.metadata import Artifact
     from replica.metadata.model import AnyObject
+
+TABLE_COLUMNS_MAX: Final = 120
 
 
 @click.group(cls=SummaryGroup)
@@ -259,20 +262,26 @@ def versions(*, name: str | None, order_by: str | None, at: int | None, as_json:
 
 
 def _print_versions(found: list[Artifact], order_by: str | None) -> None:
-    """Print versions, with the steps and the first metrics of those that have them."""
+    """Print versions, with the steps and as many of the first metrics as fit in `TABLE_COLUMNS_MAX`."""
     from replica.metadata.attempts.version_metrics import METRICS_SHOWN, ordered_metric, rank_metrics
 
     headings, rows = ["VERSION", "STATE", "ID", "TIME", "URI", "DIGEST"], [[*_version(each)] for each in found]
-    if order_by:  # the long URI and digest would push the metrics off the screen
-        headings, rows = headings[:-2], [row[:-2] for row in rows]
     sorted_by = ordered_metric(order_by or "version")
     names = rank_metrics({name for each in found for name in each.metrics}, sorted_by)[:METRICS_SHOWN]
+    if order_by or names:  # the long URI and digest would push the metrics off the screen; --json has them
+        headings, rows = headings[:-2], [row[:-2] for row in rows]
     if names or any(each.step is not None for each in found):
-        headings += ["STEP", *names]
+        headings.append("STEP")
         for row, each in zip(rows, found, strict=True):
             row.append("-" if each.step is None else str(each.step))
-            row.extend(f"{each.metrics[name]:.6g}" if name in each.metrics else "-" for name in names)
-    print_table(headings, rows)
+    while True:
+        cells = [[f"{each.metrics[name]:.6g}" if name in each.metrics else "-" for name in names] for each in found]
+        whole = [[*headings, *map(short, names)], *(row + own for row, own in zip(rows, cells, strict=True))]
+        lines = table(whole)
+        if len(names) < 2 or max(map(len, lines)) <= TABLE_COLUMNS_MAX:
+            break
+        names.remove(next(name for name in reversed(names) if name != sorted_by))
+    click.echo("\n".join(lines))
 
 
 @md.command(epilog=EXIT_STATUS_HELP)
@@ -319,6 +328,7 @@ def _objects(found: Sequence[AnyObject], *, as_json: bool, more: str | None) -> 
 
 def _facts(found: AnyObject) -> Iterator[tuple[str, str]]:
     omitted = {"properties", "custom", "create_time_ms", "update_time_ms", "asset", "metrics", "is_best", "position"}
+    omitted.add("is_cut_off")  # only a list of versions derives it
     for name in found.__struct_fields__:
         value = getattr(found, name)
         if name not in omitted and value not in {None, ""}:
@@ -342,7 +352,8 @@ def _changes(before: AnyObject | None, after: AnyObject, complete: bool) -> str:
 
 
 def _version(of: Artifact) -> tuple[str, ...]:
-    return of.version or "-", of.state, str(of.id), time_text(of.update_time_ms), of.uri or "-", of.digest or "-"
+    state = f"{of.state} (cut off)" if of.is_cut_off else of.state
+    return of.version or "-", state, str(of.id), time_text(of.update_time_ms), of.uri or "-", of.digest or "-"
 
 
 md.add_section("Follow runs", runs, metrics, logs, attempts, tag, cancel, sync)

@@ -11,7 +11,15 @@ from click.core import ParameterSource
 from replica.cli.arguments import Duration
 from replica.cli.datasets.progress import progress_reporter
 from replica.cli.exit_status import EXIT_STATUS_HELP, status_of
-from replica.cli.md.common import find_ref, open_metadata, print_table, ref_argument, store_options, to_builtins
+from replica.cli.md.common import (
+    find_ref,
+    open_metadata,
+    print_table,
+    ref_argument,
+    require_unique,
+    store_options,
+    to_builtins,
+)
 from replica.output import json_text, printable
 
 if TYPE_CHECKING:
@@ -36,7 +44,7 @@ artifacts_option = click.option(
 
 
 def _lookup_target(metadata: Metadata, ref: str, *, prefer_run: bool = False) -> AnyObject:
-    """Return the object to delete from. If it shares its name, warn about ``Type:name`` and refuse a run's name."""
+    """Return the object to delete from. A name that it shares with another is an error."""
     from replica.metadata.errors import NotFound
 
     revision = metadata.revision()
@@ -50,15 +58,9 @@ def _lookup_target(metadata: Metadata, ref: str, *, prefer_run: bool = False) ->
             if not (ref.isdecimal() or set(ref) & set(":@#")):
                 error.advice = f"for a run or an experiment, write synod.run:{ref} or synod.experiment:{ref}"
             raise
+    # A run's bare name passes over deleted runs, which may be the ones that are meant here.
     is_run_name = prefer_run and target.kind == "execution" and ref == target.name
-    if target.name is not None and (is_run_name or ref == f"{target.type}:{target.name}"):
-        name = target.name.replace("'", "''")
-        if len(metadata.find(target.type, f"name = '{name}'", kind=target.kind, limit=2, at=revision)) > 1:
-            if is_run_name:
-                raise click.UsageError(f"a deleted run is also called {ref!r}; nothing was changed. Give an id")
-            warning = f"several objects are called {ref}. This is the newest, {target.id}; for another, give its id"
-            click.echo(printable(f"warning: {warning}"), err=True)
-    return target
+    return require_unique(metadata, target.label if is_run_name else ref, target)
 
 
 def _print_report(report: Deletion, *, as_json: bool) -> None:
@@ -144,7 +146,7 @@ def purge(*, ref: str, keep_files: bool, as_json: bool, **connection: Any) -> No
         return (await purge_artifact(backend, target, policy))[1]
 
     with open_metadata(as_json=as_json, strict=True, **connection) as metadata:
-        target = metadata.lookup(ref)
+        target = require_unique(metadata, ref, metadata.lookup(ref))
         report = metadata.store.call(run)
     _print_report(report, as_json=as_json)
 

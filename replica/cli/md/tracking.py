@@ -13,7 +13,15 @@ from click.core import ParameterSource
 
 from replica.cli.connection import connection_options, open_store
 from replica.cli.exit_status import EXIT_STATUS_HELP, FAILED, NOT_DONE, fail
-from replica.cli.md.common import find_ref, open_metadata, print_table, ref_argument, store_options, to_builtins
+from replica.cli.md.common import (
+    find_ref,
+    open_metadata,
+    print_table,
+    ref_argument,
+    require_unique,
+    store_options,
+    to_builtins,
+)
 from replica.output import json_text, printable, printable_lines
 
 if TYPE_CHECKING:
@@ -151,7 +159,7 @@ def takeover(*, url: str) -> None:
 def cancel(*, ref: str, as_json: bool, **connection: Any) -> None:
     """End a run as CANCELED. Its process goes on, but can neither reclaim the run nor publish its outputs."""
     with open_metadata(as_json=as_json, **connection) as metadata:
-        found = metadata.cancel(find_ref(metadata, ref, prefer_run=True))
+        found = metadata.cancel(require_unique(metadata, ref, find_ref(metadata, ref, prefer_run=True)))
     click.echo(json_text(to_builtins(found)) if as_json else printable(f"{found.label} is {found.state}"))
 
 

@@ -13,6 +13,7 @@ from replica.cli.md.common import (
     open_metadata,
     print_table,
     ref_argument,
+    require_unique,
     store_options,
     to_builtins,
 )
@@ -38,7 +39,7 @@ def tag(*, ref: str, tags: tuple[str, ...], remove: tuple[str, ...], as_json: bo
     with open_metadata(as_json=as_json, strict=bool(remove), **connection) as metadata:
         found = find_ref(metadata, ref)
         if given:
-            metadata.tag(found, given)
+            metadata.tag(require_unique(metadata, ref, found), given)
         now = metadata.tags(found)
     if as_json:
         click.echo(json_text(now))
@@ -102,6 +103,6 @@ def publish(*, ref: str, bump: Any, as_json: bool, **connection: Any) -> None:
 def archive(*, ref: str, undo: bool, as_json: bool, **connection: Any) -> None:
     """Archive an artifact or a version. Existing references to it stay valid."""
     with open_metadata(as_json=as_json, **connection) as metadata:
-        target = metadata.lookup(ref)
+        target = require_unique(metadata, ref, metadata.lookup(ref))
         found = metadata.unarchive(target) if undo else metadata.archive(target)
     _print_state(found, as_json=as_json)

@@ -14,11 +14,12 @@ from replica.console.columns import FORK_TAGS, SYSTEM_TAGS, is_internal, note_ta
 from replica.console.pages.attempts import show_attempts
 from replica.console.pages.metric_search import has_curve, search_metrics
 from replica.console.pages.query_params import integer_param
-from replica.console.pages.run_models import RunModels, tabulate_models
+from replica.console.pages.run_models import RunModels, tabulate_models, versions_with_metrics
 from replica.console.related import for_display, read_summaries
 from replica.console.relatives import RunRelatives, read_relatives
 from replica.console.rendering import build_url, object_url, redirect, render_page
 from replica.metadata import AsyncMetadata, Edge, Execution, TypeDef
+from replica.metadata.attempts.version_metrics import VersionMetrics
 from replica.metadata.model import EXPERIMENT, FILE_TYPE, AnyObject
 from replica.metadata.query.plan import RelatedData
 from replica.metadata.storage.keys import type_number
@@ -119,7 +120,8 @@ async def _read_models(request: Request, outputs: Group, edges: Sequence[Edge], 
     candidates: Sequence[AnyObject | None] = [other for _, other in outputs.items]
     if order and outputs.more:
         candidates = await metadata.objects_at([edge.target for edge in edges if edge.kind == "output"], revision)
-    return tabulate_models(candidates, order, NEIGHBOURS_MAX)
+    versions = await VersionMetrics(metadata.backend).complete(versions_with_metrics(candidates), revision)
+    return tabulate_models(versions, order, NEIGHBOURS_MAX)
 
 
 def _tag_sections(tags: dict[str, str], relatives: RunRelatives) -> dict[str, Any]:

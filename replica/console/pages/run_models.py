@@ -21,10 +21,14 @@ class RunModels(msgspec.Struct, frozen=True):
     metrics: Sequence[str]
 
 
-def tabulate_models(outputs: Iterable[AnyObject | None], order: str, limit: int) -> RunModels:
-    """Return the first versions among outputs that have recorded metrics. Raises `InvalidValue` for a wrong order."""
-    order = order or NEWEST
+def versions_with_metrics(outputs: Iterable[AnyObject | None]) -> list[Artifact]:
+    """Return the versions among outputs that have recorded metrics."""
     models = [each for each in outputs if isinstance(each, Artifact) and each.type == MODEL_TYPE]
-    versions = [each for each in models if each.version and each.metrics and each.state != PURGED]
+    return [each for each in models if each.version and each.metrics and each.state != PURGED]
+
+
+def tabulate_models(outputs: Iterable[AnyObject | None], order: str, limit: int) -> RunModels:
+    """Return the first of `versions_with_metrics`. Raises `InvalidValue` for a wrong order."""
+    order, versions = order or NEWEST, versions_with_metrics(outputs)
     metrics = rank_metrics({name for each in versions for name in each.metrics}, ordered_metric(order))
     return RunModels(sort_versions(sort_versions(versions, "version"), order)[:limit], order, metrics[:METRICS_SHOWN])

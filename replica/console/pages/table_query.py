@@ -85,7 +85,10 @@ class TableQuery(msgspec.Struct, frozen=True, kw_only=True):
 
     def sorted_by(self, field: str) -> str:
         """Return this table's URL sorted by ``field``, reversing the order if it already is."""
-        return self.link(order=field if self.order == f"-{field}" else f"-{field}")
+        first, second = f"-{field}", field
+        if field.startswith("metrics.") and field.endswith(".min"):  # one looks at a minimum where less is better
+            first, second = second, first
+        return self.link(order=second if self.order == first else first)
 
     def full_filter(self) -> str:
         """Return the visitor's filter or search, with the other settings' conditions. Raises `FilterError`."""

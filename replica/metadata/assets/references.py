@@ -13,7 +13,7 @@ from replica.asset_names import split_name
 from replica.client import KeyValue
 from replica.metadata.arguments import NUMBER, id_of, needs_lookup
 from replica.metadata.assets.versions import AssetStore
-from replica.metadata.errors import NotFound, StaleRevision
+from replica.metadata.errors import InvalidValue, NotFound, StaleRevision
 from replica.metadata.identifiers import is_external_run_id, padded_native_id
 from replica.metadata.model import (
     MODEL_TYPE,
@@ -27,6 +27,7 @@ from replica.metadata.model import (
     TypeDef,
     Version,
     asset_name_of,
+    is_deleted,
 )
 from replica.metadata.objects.reader import ObjectReader
 from replica.metadata.objects.types import TypeCatalog
@@ -35,6 +36,8 @@ from replica.metadata.storage.keys import type_number, validate_text
 from replica.metadata.storage.pin_records import PointerName
 
 LATEST: Final = "latest"
+
+NAMESAKES_SHOWN: Final = 10
 
 
 class Resolver:
@@ -95,6 +98,36 @@ class Resolver:
         if found is None:
             raise NotFound(f"nothing is called {text!r} at revision {revision}{await self._hint(text, revision)}")
         return found
+
+    async def require_unique(self, ref: Ref, found: int) -> None:
+        """Raise `InvalidValue` if ``ref`` is a ``Type:name`` that other objects share with the one that was found.
+
+        A read takes the newest of those. A call that deletes, ends or overwrites something must not choose.
+        """
+        if not isinstance(ref, str) or ":" not in ref:
+            return
+        revision = await self._db.revision()
+        target = await self._reader.get(found, at=revision)
+        if target.name is None or ref != target.label:
+            return
+        types = [each for each in await self._types.types_at(revision) if each.name == target.type]
+        named = await self._reader.objects_at(await self._reader.ids_by_name(types, [target.name], revision), revision)
+        namesakes = [each for each in named if each is not None and each.name == target.name]
+        if len(namesakes) < 2:
+            return
+        namesakes.sort(key=lambda each: (each.create_time_ms, each.created), reverse=True)
+        listed = [await self._describe(each, revision) for each in namesakes[:NAMESAKES_SHOWN]]
+        if len(namesakes) > NAMESAKES_SHOWN:
+            listed.append(f"and {len(namesakes) - NAMESAKES_SHOWN} more")
+        error = InvalidValue(f"several objects are called {ref}; the newest is first: {', '.join(listed)}")
+        error.advice = "give the id of the one that you mean"
+        raise error
+
+    async def _describe(self, namesake: AnyObject, revision: int) -> str:
+        """Return an object's id, with what tells it from others of its name."""
+        facts = [getattr(namesake, "state", namesake.kind), *["deleted"] * is_deleted(namesake)]
+        facts += [f"in {each.name!r}" for each in await self._reader.contexts_of(namesake, at=revision)]
+        return f"{namesake.id} ({', '.join(facts)})"
 
     async def identify(self, ref: Ref, at: int | None = None) -> int:
         """Return the id for any reference. An object or a full id needs no request. Raises `NotFound` for text."""

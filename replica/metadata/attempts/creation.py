@@ -44,7 +44,7 @@ async def create_run(
         await backend.types.define_built_in(name)
     experiments = {each: await backend.db.serial() for each in begin.contexts if isinstance(each, str)}
     serial = await backend.db.serial()
-    tags = begin.tags if begin.fork is None else begin.tags | await resolve_fork(backend, begin.fork)
+    link, source = ({}, None) if begin.fork is None else await resolve_fork(backend, begin.fork)
 
     async def build(txn: TransactionBuilder) -> Execution:
         typedef = await backend.types.type_in(txn, "execution", begin.type)
@@ -52,7 +52,7 @@ async def create_run(
             Execution,
             typedef,
             serial,
-            name=begin.name,
+            name=begin.name or begin.default_name,
             external_id=begin.external_id,
             properties=begin.properties,
             custom=begin.custom,
@@ -71,15 +71,19 @@ async def create_run(
         for context in contexts:
             await backend.types.expect_kind(context, "context")
             await backend.writer.link(txn, "member", created.id, context)
+        relatives = [] if source is None else [source.id]
         if begin.parent is not None:
             if (parent := await find_parent(backend, begin, txn.peek)) is None:
                 raise NotFound(f"the parent run {begin.parent_external_id or begin.parent} is not in this store")
             await backend.types.expect_kind(parent, "execution")
             await backend.writer.link(txn, "part", created.id, parent)
-            for inherited in await experiments_of(backend, txn, parent) if begin.inherits_experiments else ():
+            relatives.append(parent)
+        for relative in relatives if begin.inherits_experiments else ():
+            for inherited in await experiments_of(backend, txn, relative):
                 if inherited.id not in contexts and not is_deleted(inherited):
+                    contexts.append(inherited.id)
                     await backend.writer.link(txn, "member", created.id, inherited.id)
-        await backend.tags.write_tags(txn, created.id, tags)
+        await backend.tags.write_tags(txn, created.id, begin.tags | link)
         if extend is not None:
             extend(txn, created.id)
         return created

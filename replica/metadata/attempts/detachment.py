@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection, Sequence
+from contextlib import suppress
 from functools import partial
 
 from replica.metadata.assets.media_names import step_of
 from replica.metadata.attempts.creation import create_run
+from replica.metadata.attempts.cut_off import split_cut_off
 from replica.metadata.attempts.forks import ATTEMPT_TAG, SOURCE_TAG, STEP_TAG, link_tags
 from replica.metadata.attempts.history import UNKNOWN, HistoryEdit, RunHistory, edit_history, sort_entries
 from replica.metadata.attempts.key_lookup import external_id_for
+from replica.metadata.attempts.later_values import merge_notes, notes_of, with_later_values
 from replica.metadata.attempts.media import (
     ATTEMPT_PROPERTY,
     DEFAULT_STEP_PROPERTY,
@@ -20,13 +23,23 @@ from replica.metadata.attempts.media import (
     write_media,
 )
 from replica.metadata.backend import Backend
-from replica.metadata.errors import AlreadyExists, WrongState, logger
+from replica.metadata.errors import AlreadyExists, NotFound, WrongState, logger
 from replica.metadata.lifecycle.records import Begin
 from replica.metadata.lifecycle.states import end_run
 from replica.metadata.metrics.archive import Entry
 from replica.metadata.metrics.journal import missing_points
 from replica.metadata.metrics.names import is_system_metric
-from replica.metadata.model import FAILED, REPEATED_NAMES, RUNNING, Artifact, Execution
+from replica.metadata.model import (
+    DETAILS_PROPERTY,
+    FAILED,
+    FILE_TYPE,
+    MODEL_TYPE,
+    REPEATED_NAMES,
+    RUNNING,
+    Artifact,
+    Execution,
+)
+from replica.metadata.objects.file_registry import path_of
 from replica.metadata.objects.params import put_params
 from replica.metadata.results import RunAttempt
 from replica.metadata.storage.keys import EdgeCode
@@ -60,6 +73,7 @@ async def detach(backend: Backend, history: RunHistory, described: RunAttempt) -
             continue
         except WrongState as error:
             logger.warning("%s is left out: %s", file.name, error.reason)
+    await _move_cut_off(backend, history, attempt, run)
     revision = await backend.summaries.with_summaries(backend.db.newest_revision, None)
     (summaries,) = await backend.summaries.read([run], None, revision)
     end_ms = max([described.time_ms, *(summary.time_ms for summary in summaries)])
@@ -101,6 +115,44 @@ async def _describe_run(backend: Backend, history: RunHistory, described: RunAtt
         tags=tags,
         time_ms=described.time_ms,
     )
+
+
+async def _move_cut_off(backend: Backend, history: RunHistory, attempt: str, run: int) -> None:
+    """Move the attempt's cut-off versions and files to its new run, which gets the inputs for their lineage."""
+    source, revision = history.run.id, history.revision
+    outputs = await backend.reader.neighbours(source, EdgeCode.OUTPUTS, revision, Artifact)
+    moved = split_cut_off(filter(_can_move, outputs), history.attempts)[1].get(attempt, [])
+    if not moved:
+        return
+    later = merge_notes(await backend.db.read_prefix(notes_of(backend, source), revision))
+
+    async def link_input(used: int, role: str, txn: TransactionBuilder) -> None:
+        await backend.writer.link(txn, "input", used, run, role)
+
+    async def move(identity: int, txn: TransactionBuilder) -> None:
+        edge = await txn.get(backend.keys.edge_at(source, EdgeCode.OUTPUTS, identity))
+        if edge is None:
+            return
+        output = await backend.assets.read_artifact(txn, identity)
+        await backend.writer.link(txn, "output", run, identity, edge.value.decode())
+        for key in backend.keys.edge("output", source, identity):
+            txn.delete(key)
+        # This also outdates a deletion of the old run that has planned to take the output with it.
+        await backend.writer.replace(txn, output, with_later_values(output, later))
+
+    for used in await backend.reader.read_edges(source, EdgeCode.INPUTS, revision):
+        with suppress(NotFound, WrongState):  # it has been purged
+            await backend.db.transact("put input", partial(link_input, used.source, used.role))
+    for output in moved:
+        with suppress(NotFound, WrongState):
+            await backend.db.transact("put output", partial(move, output.id), reading=True)
+
+
+def _can_move(output: Artifact) -> bool:
+    """Return False for media, which are copied, and for what MLflow's clients find through its run's directory."""
+    path = path_of(output)
+    is_native = path is not None and path.kind != "mlflow" and DETAILS_PROPERTY not in output.custom
+    return is_native and output.type in {FILE_TYPE, MODEL_TYPE} and step_of(output.name, output.custom) is None
 
 
 async def _plan_copy(source: RunHistory, attempt: str, target: RunHistory) -> HistoryEdit:

@@ -90,6 +90,11 @@ class RunHistory:
         items = await backend.db.read_prefix(backend.keys.attempts_of(identity), revision)
         return cls(backend, run, revision, {backend.keys.relative_to_archive(item.key): item.value for item in items})
 
+    def of_beginning(self) -> RunHistory:
+        """Return a history whose only hidden points are the copy of a fork's beginning (`beginnings`)."""
+        blocks = {ArchiveSection.HIDDEN + key: block for key, block in self.section(ArchiveSection.SHARED).items()}
+        return RunHistory(self._backend, self.run, self.revision, blocks)
+
     def section(self, prefix: bytes) -> dict[bytes, bytes]:
         """Return the relative keys with a prefix, in order, and their values."""
         return {key: self._stored[key] for key in sorted(key for key in self._stored if key.startswith(prefix))}

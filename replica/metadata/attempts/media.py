@@ -6,6 +6,7 @@ A hidden file is no object any more. Its record moves under its attempt, and its
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import json
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -107,6 +108,23 @@ async def read_hidden_media(backend: Backend, history: RunHistory) -> defaultdic
         files[:] = [file for file, release in zip(files, releases, strict=True) if release is not None]
         files.sort(key=lambda file: step_of(file.name, file.custom) or 0)
     return hidden
+
+
+def backup_id(run: int, attempt: str, file: Artifact) -> int:
+    """Return the number of a hidden file in a backup's catalog. It is above all ids, which are below 2**53."""
+    digest = hashlib.sha256(f"{run}/{attempt}/{file.name}".encode()).digest()
+    return 1 << 60 | int.from_bytes(digest[:7])
+
+
+async def read_hidden_files(backend: Backend, runs: Sequence[int], revision: int) -> list[Artifact]:
+    """Return the hidden media of some runs that `gc` has not freed, each with its `backup_id`."""
+    prefixes = [backend.keys.archive(run, ArchiveSection.MEDIA) for run in runs]
+    files = []
+    for run, items in zip(runs, await backend.db.fetch_prefixes(prefixes, revision), strict=True):
+        if items:
+            hidden = await read_hidden_media(backend, await RunHistory.read(backend, run, revision))
+            files += [replace(file, id=backup_id(run, each, file)) for each, own in hidden.items() for file in own]
+    return files
 
 
 async def write_hidden_media(backend: Backend, txn: TransactionBuilder, run: int, attempt: str, file: Artifact) -> None:

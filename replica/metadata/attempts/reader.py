@@ -6,18 +6,18 @@ from collections.abc import Iterable
 
 from replica.metadata.arguments import as_int, as_tuple, id_of
 from replica.metadata.attempts.detachment import detach
-from replica.metadata.attempts.forks import SOURCE_TAG, ForkLink, read_link
-from replica.metadata.attempts.history import RunHistory, sort_entries
+from replica.metadata.attempts.forks import ForkLink, read_forks, read_link
+from replica.metadata.attempts.history import RunHistory
 from replica.metadata.attempts.media import read_hidden_media
 from replica.metadata.attempts.records import StoredAttempt
-from replica.metadata.attempts.selections import select_shared
+from replica.metadata.attempts.selections import read_shared
 from replica.metadata.backend import Backend
 from replica.metadata.errors import NotFound
+from replica.metadata.metrics.columns import by_step
 from replica.metadata.metrics.names import is_system_metric
 from replica.metadata.model import Execution, Point, Ref
 from replica.metadata.objects.params import read_params
-from replica.metadata.results import ForkSource, RunAttempt
-from replica.metadata.storage.index_keys import entry_owner
+from replica.metadata.results import Curve, Curves, ForkSource, RunAttempt
 
 
 class AttemptReader:
@@ -46,9 +46,10 @@ class AttemptReader:
     async def detach_attempt(self, ref: Ref, number: int) -> Execution:
         """Make an attempt a run of its own, with its name, parameters, outcome, points and media, and return that.
 
-        The new run is a fork if the attempt continued another. The attempt stays listed, and so do its files and
-        models. Where a later attempt has logged its steps again, its points leave the old run's curves. A repeated
-        call returns the same run, and completes an interrupted one.
+        The new run is a fork if the attempt continued another. The attempt stays listed. Its versions and files
+        that a resume has cut off move to the new run, with their numbers and aliases, and the new run then also gets
+        the old one's inputs. Where a later attempt has logged its steps again, its points leave the old run's curves.
+        A repeated call returns the same run, and completes an interrupted one.
 
         Raises:
             NotFound: the run has no such attempt.
@@ -69,12 +70,7 @@ class AttemptReader:
         source = await backend.reader.get(ref, at=revision)
         if not isinstance(source, Execution):
             return []
-        types = await backend.types.types_at(revision, "execution")
-        prefixes = [backend.keys.tagged_with(each.number, SOURCE_TAG, source.mlflow_id) for each in types]
-        entries = await self._db.fetch_prefixes(prefixes, revision)
-        ids = sorted(entry_owner(item.key) for items in entries for item in items)
-        links = [await self._read_link(identity, revision) for identity in ids]
-        linked = [identity for identity, link in zip(ids, links, strict=True) if link and link.source == source]
+        linked = await read_forks(backend, [source], revision)
         return [run for run in await backend.reader.objects_at(linked, revision) if isinstance(run, Execution)]
 
     async def shared_metrics(
@@ -82,19 +78,29 @@ class AttemptReader:
     ) -> dict[str, list[Point]]:
         """Return the beginning that a fork shares with its source and that one's sources, by metric.
 
-        It is what they had before the fork's step, even if they were resumed at an earlier one since.
+        It is what they had before the fork's step, even if they were resumed at an earlier one or deleted since.
         """
         revision, wanted = await self._db.at(at), None if names is None else as_tuple(names, "metrics")
-        shared: dict[str, list[Point]] = {}
-        async for selection in select_shared(self._backend, id_of(ref), revision):
-            history = selection.history
-            for name in await _names(history, wanted):
-                entries = sort_entries(await history.entries(name), history.attempts)
-                points = [
-                    point for point, attempt, hidden in entries if selection.includes(point.step, attempt, hidden)
-                ]
-                shared[name] = points + shared.get(name, [])
-        return {name: points for name, points in sorted(shared.items()) if points}
+        return await read_shared(self._backend, id_of(ref), wanted, revision)
+
+    async def curves(
+        self, refs: Iterable[Ref], *, names: Iterable[str] | None = None, shared: bool = False, at: int | None = None
+    ) -> Curves:
+        """Load all points of several objects' metrics: ``md.curves(runs, names=["loss"]).to_pandas()``.
+
+        With ``shared``, a fork's curves start with the beginning that it shares with its source (`shared_metrics`).
+        """
+        if not shared:
+            return await self._backend.points.curves(refs, names=names, at=at)
+        revision, only = await self._db.at(at), None if names is None else as_tuple(names, "metrics")
+        curves = []
+        for owner in map(id_of, as_tuple(refs, "objects")):
+            whole = await read_shared(self._backend, owner, only, revision)
+            for own in await self._backend.points.curves([owner], names=only, at=revision):
+                whole[own.metric] = sorted([*whole.get(own.metric, ()), *own.points], key=by_step)
+            listed = sorted(whole) if only is None else [name for name in only if name in whole]
+            curves += [Curve(owner=owner, metric=name, points=tuple(whole[name])) for name in listed]
+        return Curves(curves)
 
     async def _read(self, ref: Ref, at: int | None) -> RunHistory:
         return await RunHistory.read(self._backend, id_of(ref), await self._db.at(at))

@@ -12,7 +12,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from itertools import chain
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -36,6 +36,8 @@ from replica.metadata.model import COMPLETE, RUNNING, TRACEBACK_TAGS, Execution,
 from replica.metadata.storage import archive_keys
 from replica.metadata.storage.keys import LAYOUT_2, ArchiveSection
 from replica.metadata.storage.transaction import TransactionBuilder
+
+GUEST_ADVICE: Final = "An evaluation can use synod.get_run({run}).log() and .log_artifact(), which take no run over"
 
 
 class _UnfinishedJournal(Conflict):
@@ -158,7 +160,8 @@ def already_complete(run: Execution) -> WrongState:
     """Return the error for resuming a complete run."""
     deleted = ". It is marked as deleted: to reuse its key, delete it permanently" if is_deleted(run) else ""
     return WrongState(
-        f"{run.label} is {COMPLETE}, so it cannot be resumed; pass reopen=True to continue it anyway{deleted}"
+        f"{run.label} is {COMPLETE}, so it cannot be resumed; pass reopen=True to continue it anyway{deleted}. "
+        + GUEST_ADVICE.format(run=run.id)
     )
 
 

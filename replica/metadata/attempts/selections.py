@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import math
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Collection
 from itertools import pairwise
 from typing import NamedTuple
 
+from replica.metadata.attempts.beginnings import add_points, write_beginning
 from replica.metadata.attempts.forks import read_link
-from replica.metadata.attempts.history import RunHistory
+from replica.metadata.attempts.history import RunHistory, sort_entries
 from replica.metadata.attempts.records import cut_steps
 from replica.metadata.backend import Backend
+from replica.metadata.metrics.archive import PointArchive
+from replica.metadata.metrics.names import is_system_metric
 from replica.metadata.metrics.series import STEP_MAX
+from replica.metadata.model import Point
 
 
 class PointSelection(NamedTuple):
@@ -47,15 +51,50 @@ def select_attempt(history: RunHistory, attempt: str) -> PointSelection:
 
 
 async def select_shared(backend: Backend, fork: int, revision: int) -> AsyncIterator[PointSelection]:
-    """Yield what a fork shares with its source, then with that one's source, and so on."""
+    """Yield what a fork shares with its source, then with that one's source, and so on.
+
+    Where a source has been deleted, the copy that its fork got then stands for it and for all earlier ones.
+    """
     identity, visited, end_step = fork, {fork}, STEP_MAX + 1
     while True:
         link = await read_link(backend, await backend.tags.tags(identity, at=revision), revision)
-        if link is None or link.source is None or link.source.id in visited:
+        if link is None or (link.source is not None and link.source.id in visited):
+            return
+        if link.source is None:
+            yield _select_copy(await RunHistory.read(backend, identity, revision), min(end_step, link.step))
             return
         identity, end_step = link.source.id, min(end_step, link.step)
         visited.add(identity)
         yield _select_beginning(await RunHistory.read(backend, identity, revision), link.attempt, end_step)
+
+
+async def read_shared(
+    backend: Backend, fork: int, names: Collection[str] | None, revision: int
+) -> dict[str, list[Point]]:
+    """Return the points of `select_shared` by metric: all, or the named ones."""
+    shared: dict[str, list[Point]] = {}
+    async for selection in select_shared(backend, fork, revision):
+        history = selection.history
+        for name in await history.names():
+            if is_system_metric(name) or (names is not None and name not in names):
+                continue
+            entries = sort_entries(await history.entries(name), history.attempts)
+            points = [point for point, attempt, hidden in entries if selection.includes(point.step, attempt, hidden)]
+            shared[name] = points + shared.get(name, [])
+    return {name: points for name, points in sorted(shared.items()) if points}
+
+
+async def copy_beginning(backend: Backend, fork: int, source: int, revision: int) -> None:
+    """Give a fork a copy of what it shares, before its source is deleted. Raises `NotFound` if either is gone."""
+    beginning = PointArchive()
+    for name, points in (await read_shared(backend, fork, None, revision)).items():
+        add_points(beginning, name, points)
+    await write_beginning(backend, fork, beginning, source=source)
+
+
+def _select_copy(fork: RunHistory, end_step: int) -> PointSelection:
+    """Select a fork's copy of its beginning, and none of its own points."""
+    return PointSelection(fork.of_beginning(), lambda step, _attempt, hidden: hidden and step < end_step, end_step)
 
 
 def _select_beginning(history: RunHistory, last_attempt: str, end_step: int) -> PointSelection:

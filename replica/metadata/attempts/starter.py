@@ -36,7 +36,7 @@ from replica.metadata.attempts.records import (
     read_attempts,
     with_creator,
 )
-from replica.metadata.attempts.resume import ResumedRun, next_step, resume_run
+from replica.metadata.attempts.resume import GUEST_ADVICE, ResumedRun, next_step, resume_run
 from replica.metadata.backend import Backend
 from replica.metadata.errors import AlreadyExists, NotFound, RunLost
 from replica.metadata.lifecycle.records import KEY_TAG, Begin, Fork, Header
@@ -309,6 +309,11 @@ class AttemptStarter:
                 txn.put(backend.keys.attempt(identity, ended.key), encode(ended))
             if run.state == COMPLETE and not self._attempt.reopen:
                 txn.warnings.append(f"{run.label} was complete, and gets one more attempt from a spool with its key")
+            if await self._displaces_process(txn, run):
+                txn.warnings.append(
+                    f"resume= takes {run.label} from a process that is running, or was killed seconds ago, and which "
+                    f"can log no more. {GUEST_ADVICE.format(run=run.id)}"
+                )
             own = replace(place(self._record, earlier, len(earlier)), hides=True)
             self._put(txn, identity, own)
 
@@ -328,6 +333,14 @@ class AttemptStarter:
         self.predecessor = Predecessor(earlier.index(previous) + 1, resumed.execution.name, params[identity])
         self.leased = True
         return resumed, started
+
+    async def _displaces_process(self, txn: TransactionBuilder, run: Execution) -> bool:
+        """Return True if a resume by id finds the run under another lease. With a key, that is an ordinary requeue."""
+        is_by_id = isinstance(self._attempt.run, int) and not (self._is_replay or self._header.id)
+        if not is_by_id or run.state != RUNNING:
+            return False
+        marker = await txn.peek(self._backend.keys.run_markers(run.id)[1])
+        return marker is not None and marker.lease not in {0, self._lease}
 
     async def _find_first_step(self, identity: int) -> int:
         for step in (self._attempt.first_step, self._attempt.step):  # an attempt that a restore has lost has the first

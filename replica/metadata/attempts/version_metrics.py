@@ -124,8 +124,6 @@ class VersionMetrics:
         for run, records, notes in zip(by_run, stored[: len(by_run)], stored[len(by_run) :], strict=True):
             attempts[run], later = in_order(decode_attempt(item.value) for item in records), merge_notes(notes)
             completed |= {each: with_later_values(completed[each], later) for each in by_run[run]}
-            _, cut_off = split_cut_off([completed[each] for each in by_run[run]], with_creator(attempts[run], 0))
-            completed |= {each.id: replace(each, is_cut_off=True) for own in cut_off.values() for each in own}
 
         async def derive(run: Execution) -> list[Artifact]:
             lacking = [completed[each] for each in by_run[run.id] if not completed[each].metrics]
@@ -135,6 +133,9 @@ class VersionMetrics:
         runs = await self._backend.reader.read_stored(unrecorded, revision)
         for derived in await map_concurrently(derive, [run for run in runs if isinstance(run, Execution)]):
             completed |= {version.id: version for version in derived}
+        for run, ids in by_run.items():
+            _, cut_off = split_cut_off([completed[each] for each in ids], with_creator(attempts[run], 0))
+            completed |= {each.id: replace(each, is_cut_off=True) for own in cut_off.values() for each in own}
         return [_with_scores(version, own) for version, own in zip(completed.values(), scores, strict=True)]
 
     async def as_recorded(self, versions: Sequence[Artifact], revision: int) -> list[Artifact]:

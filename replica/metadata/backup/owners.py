@@ -17,6 +17,7 @@ from replica.client.errors import PermissionDenied
 from replica.datasets.content.sources import Source
 from replica.metadata.assets.mounted_versions import with_optional_directory
 from replica.metadata.assets.stored_files import StoredFile, find_root, path_in
+from replica.metadata.attempts.media import read_hidden_files
 from replica.metadata.batching import map_concurrently
 from replica.metadata.lifecycle.experiments import read_artifact_uri
 from replica.metadata.model import ARTIFACT_URI, RUN_TYPE, Artifact, Execution
@@ -74,6 +75,7 @@ async def read_owners(metadata: AsyncMetadata, roots: Sequence[str], revision: i
         artifacts = [obj for obj in objects if isinstance(obj, Artifact) and obj.uri]
         artifacts = [await with_optional_directory(db, artifact, revision) for artifact in artifacts]
         runs = [obj for obj in objects if isinstance(obj, Execution)]
+        artifacts += await read_hidden_files(metadata.backend, [run.id for run in runs], revision)
         directories = await map_concurrently(lambda run: read_artifact_uri(metadata.backend, run, revision), runs)
         for run, directory in zip(runs, directories, strict=True):
             uri = locations.to_native(directory) or directory

@@ -16,6 +16,7 @@ from replica.datasets.content.errors import Changed, NoData
 from replica.datasets.content.listing import check_name
 from replica.datasets.content.sources import Source
 from replica.metadata.assets.stored_files import StorageOptions, map_in_threads, require_inside
+from replica.metadata.backup.hidden_media import HiddenMediaRestorer
 from replica.metadata.backup.placement import FilePlacement
 from replica.metadata.backup.repository import BackupError, CatalogEntry, Repository, Snapshot, copy_file, has_content
 from replica.metadata.backup.revival import Reviver
@@ -104,6 +105,8 @@ class SnapshotRestorer:
                 store = (await files.identity.read() or _NO_STORE) if dry_run else await files.identity.ensure()
             placement = FilePlacement(metadata, snapshot, self._catalog, self._root, store=store, options=self._options)
             await self._place_files(metadata, source, importer, placement, reviver)
+            hidden = HiddenMediaRestorer(metadata.backend, importer.planner, placement)
+            await hidden.place(self._catalog)
             await self._copy_files(placement, progress)
             for uris in batched(() if dry_run else placement.registrations, BATCH_REGISTRATIONS):
                 await metadata.backend.db.transact(None, partial(self._register, placement, uris))
@@ -111,6 +114,8 @@ class SnapshotRestorer:
             if not dry_run:
                 await reviver.revive_models()
             await importer.apply(traces, relocate=placement.relocate, revive=reviver.revive_versions)
+            if not dry_run:
+                await hidden.write()
             if snapshot.protects_versions is True and not await metadata.protect_versions(None):
                 placement.conflicts.append("versions are protected in the source, but not here; see `synod md protect`")
             if snapshot.protected:

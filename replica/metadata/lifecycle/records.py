@@ -60,7 +60,7 @@ class Begin(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     tags: dict[str, str | None] = {}
     time_ms: int = 0
     inherits_experiments: bool = False
-    """The run also joins the experiments of its parent."""
+    """The run also joins the experiments of its parent, and of the run that it is a fork of."""
     parent_external_id: str = ""
     """Finds a parent that is given by id, also if a restore has given that id to another object."""
     creation_times: list[tuple[int, int]] = []
@@ -68,6 +68,14 @@ class Begin(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     parent_spool: str = ""
     """The key of the spool of a parent that has no id yet. If it has a caller's key, its external id may change."""
     fork: Fork | None = None
+    default_name: str | None = None
+    """The name of a new run that has none. Unlike `name`, it says nothing about a run that is resumed."""
+
+
+class DefaultName(str):
+    """A name that a framework's logger has made up. `start_run` takes it as `Begin.default_name`."""
+
+    __slots__ = ()
 
 
 class Launch(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -65,6 +65,8 @@ class PointStore:
         metrics with 1,000 points each, unless their steps span a multiple of 4,096. A larger one may take several
         transactions, so an error may leave it partly written.
 
+        The last point of a metric of a model version overrides that metric in `AsyncMetadata.model_versions`.
+
         Raises:
             NotFound: there is no such object; nothing was appended.
         """
@@ -129,7 +131,7 @@ class PointStore:
                 yield point
 
     async def curves(self, refs: Iterable[Ref], *, names: Iterable[str] | None = None, at: int | None = None) -> Curves:
-        """Load all points of several objects' metrics: ``md.curves(runs, names=["loss"]).to_pandas()``."""
+        """Load all points of several objects' own metrics."""
         revision = await self._db.at(at)
         only = None if names is None else as_tuple(names, "metrics")
         owners = [id_of(ref) for ref in as_tuple(refs, "objects")]

@@ -11,7 +11,6 @@ import msgspec
 
 from replica.datasets.interfaces import ANNOTATION, REPAIR, SPLIT
 from replica.metadata.assets.stages import ACTIVE_STAGES, stage_of
-from replica.metadata.attempts.reader import AttemptReader
 from replica.metadata.backend import Backend
 from replica.metadata.batching import map_concurrently
 from replica.metadata.errors import InvalidValue
@@ -80,7 +79,6 @@ class ImpactReader:
 
     def __init__(self, backend: Backend, walker: LineageWalker) -> None:
         self._backend, self._walker = backend, walker
-        self._forks = AttemptReader(backend).forks
 
     async def impact(self, ref: Ref, *, at: int | None = None, nodes_max: int = NODES_MAX) -> Impact:
         """Return the runs and models that used a version, also through packages, derived data, models and forks.
@@ -149,9 +147,7 @@ class ImpactReader:
         return msgspec.structs.replace(graph, nodes=nodes, edges=tuple(edges), cut=frozenset(cut))
 
     async def _read_implied(self, graph: Lineage, reference_types: list[TypeDef], node: AnyObject) -> list[int]:
-        """Return the ids of what depends on an object without an edge: a run's forks, and uses through MLflow."""
-        if isinstance(node, Execution):
-            return [fork.id for fork in await self._forks(node.id, at=graph.revision)]
+        """Return the ids of what depends on an object without an edge: its uses through MLflow."""
         reader = self._backend.reader
         if _is_data_version(node):
             return sorted(await reader.ids_by_name(reference_types, [_name(node)], graph.revision))

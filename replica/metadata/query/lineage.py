@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import partial
 from itertools import compress
 from typing import Final, Literal, TypeAlias
@@ -12,18 +12,20 @@ import msgspec
 
 from replica.kv.operations import prefix_end
 from replica.metadata.arguments import as_int, as_text, id_of, one_of
+from replica.metadata.attempts.forks import read_forks, read_sources
+from replica.metadata.backend import Backend
 from replica.metadata.batching import batched, map_concurrently
-from replica.metadata.model import AnyObject, Edge, Ref
-from replica.metadata.objects.reader import ObjectReader
+from replica.metadata.model import AnyObject, Edge, Execution, Ref
 from replica.metadata.query.candidates import EDGE_BATCH, CandidateScanner
 from replica.metadata.query.finder import Finder
 from replica.metadata.results import Lineage
-from replica.metadata.storage.database import Database
 from replica.metadata.storage.id_scan import has_keys
 from replica.metadata.storage.keys import EdgeCode
 
 NODES_MAX: Final = 100_000
 """Maximum number of nodes in a lineage graph."""
+
+FORK_ROLE: Final = "fork"
 
 Direction: TypeAlias = Literal["up", "down", "both"]
 _EDGE_CODES: Final[Mapping[str, tuple[bytes, ...]]] = {
@@ -47,9 +49,9 @@ class _Graph(msgspec.Struct):
 class LineageWalker:
     """Traverses the lineage graph."""
 
-    def __init__(self, db: Database, reader: ObjectReader, finder: Finder, candidates: CandidateScanner) -> None:
-        self._db, self._keys = db, db.keys
-        self._reader = reader
+    def __init__(self, backend: Backend, finder: Finder, candidates: CandidateScanner) -> None:
+        self._backend, self._db, self._keys = backend, backend.db, backend.keys
+        self._reader = backend.reader
         self._finder = finder
         self._candidates = candidates
 
@@ -65,7 +67,8 @@ class LineageWalker:
     ) -> Lineage:
         """Return what an object was derived from (``up``) and what was derived from it (``down``).
 
-        ``both`` goes up and down from the object, and does not include its siblings.
+        ``both`` goes up and down from the object, and does not include its siblings. A fork is derived from its source:
+        their edge is a ``dependency`` with the role ``fork``.
 
         Args:
             hops: the maximum distance in edges. An artifact is two hops from the inputs of the run that produced it.
@@ -89,7 +92,7 @@ class LineageWalker:
                     break
                 if hop == hops:
                     more = await map_concurrently(partial(self._has_edges, code, revision), frontier, EDGE_BATCH)
-                    graph.cut.update(compress(frontier, more))
+                    graph.cut.update(compress(frontier, more), await self._fork_edges(graph, frontier, code))
                     break
                 frontier = await self._expand(graph, frontier, code, seen)
                 for each in frontier:
@@ -110,7 +113,11 @@ class LineageWalker:
         nodes, edges, revision = graph.nodes, graph.edges, graph.revision
         reached: dict[int, None] = {}
         for batch in batched(frontier, EDGE_BATCH):
-            read = await asyncio.gather(*(self._reader.read_edges(each, code, revision) for each in batch))
+            stored, forks = await asyncio.gather(
+                asyncio.gather(*(self._reader.read_edges(each, code, revision) for each in batch)),
+                self._fork_edges(graph, batch, code),
+            )
+            read = [[*found, *forks.get(each, ())] for each, found in zip(batch, stored, strict=True)]
             for each, edge in ((each, edge) for each, found in zip(batch, read, strict=True) for edge in found):
                 other = edge.target if edge.source == each else edge.source
                 if other not in seen and other not in reached:
@@ -130,6 +137,20 @@ class LineageWalker:
             for key in [edge for edge in edges if each in edge[:2]]:
                 del edges[key]
         return list(reached)
+
+    async def _fork_edges(self, graph: _Graph, ids: Sequence[int], code: bytes) -> dict[int, list[Edge]]:
+        """Return the edges from runs to their sources, or to their forks. Tags record those, not the store's edges."""
+        runs = [run for run in map(graph.nodes.get, ids) if isinstance(run, Execution)]
+        is_upstream = code == EdgeCode.UPSTREAM
+        if is_upstream:
+            sources = await read_sources(self._backend, [run.id for run in runs], graph.revision)
+        else:
+            sources = await read_forks(self._backend, runs, graph.revision)
+        edges: dict[int, list[Edge]] = {}
+        for fork, source in sources.items():
+            edge = Edge(source=source, target=fork, kind="dependency", role=FORK_ROLE)
+            edges.setdefault(fork if is_upstream else source, []).append(edge)
+        return edges
 
     async def _has_edges(self, code: bytes, revision: int, identity: int) -> bool:
         prefix = self._keys.edges_of(identity, code)

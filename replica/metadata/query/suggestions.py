@@ -49,12 +49,15 @@ async def check_order(
 ) -> None:
     """Raise `FilterError` if the query is ordered by a name that no object of its types has.
 
+    A metric that only objects outside the selection have is no error, but the first result is then not the best.
     The store is read only when none of the objects found has a value, so a correct order costs nothing.
     """
     for at, source in enumerate([order] if isinstance(order, str) else order):
         field = plan.orders[at].field
         if found and not any(plan.has_value(each, at) for each in found):
             await check_field(db, tails, plan, field, source)
+            if field.entity == "metrics" and at == 0:
+                logger.warning("none of the selected runs has the metric %r, so they are not ordered by it", field.key)
 
 
 async def check_field(db: Database, tails: TailReader, plan: QueryPlan, field: Field, source: str) -> None:

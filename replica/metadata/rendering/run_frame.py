@@ -66,10 +66,18 @@ def to_run_frame(rows: Sequence[RunRow], revision: int, extra: Mapping[str, list
             columns[f"{namespace}.{name}"] = _series(values)
     for name in ("type", "external_id", "error"):
         columns[name] = _series([getattr(run, name) or None for run in runs])
-    frame = pd.DataFrame(columns)
+    from replica.metadata.rendering.mixed_frame import MixedFrame
+
+    is_mixed = any(map(_is_mixed, columns.values()))
+    frame = MixedFrame(columns) if is_mixed else pd.DataFrame(columns)
     frame.index = pd.Index([run.id for run in runs], dtype="int64", name="id")
     frame.attrs["revision"] = revision
     return frame
+
+
+def _is_mixed(column: Any) -> bool:
+    """Return True for a column of Python objects other than only text or only booleans."""
+    return column.dtype == object and set(map(type, column)) - {NoneType} not in (set(), {str}, {bool})
 
 
 def _transpose(rows: Sequence[Mapping[str, Any]]) -> list[tuple[str, list[Any]]]:

@@ -50,8 +50,8 @@ class Deleter:
         """Permanently delete a run, a context, or an artifact that is not a version, with its points and files.
 
         A run takes the files and models that it logged with it; the versions of models are purged, with a warning
-        unless ``cascade`` is set. Files that cannot be removed now are reported, and left to `gc`. An interrupted call
-        can be repeated.
+        unless ``cascade`` is set. Its forks stay, and get a copy of the beginning that they share with it. Files that
+        cannot be removed now are reported, and left to `gc`. An interrupted call can be repeated.
 
         Args:
             cascade: also delete a context's runs, traces and child contexts, a run's child runs, and declared outputs.
@@ -65,6 +65,7 @@ class Deleter:
 
         Raises:
             NotFound: there is no such object.
+            InvalidValue: several objects have the name.
             WrongState: a run is running, or the object is a version; archive and purge versions instead.
             Referenced: something that stays needs it or one of its outputs, or it has parts and ``cascade`` is False.
             PartlyDeleted: another client caused one of these while a deletion of several transactions was under way.

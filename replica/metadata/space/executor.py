@@ -14,9 +14,11 @@ from typing import Final, NamedTuple, TypeAlias
 
 from replica.client.errors import Conflict
 from replica.metadata.assets.versions import PURGED_ALONE, PURGED_WITH_RUN
+from replica.metadata.attempts.forks import read_forks
+from replica.metadata.attempts.selections import copy_beginning
 from replica.metadata.backend import Backend
-from replica.metadata.errors import MetadataError, PartlyDeleted
-from replica.metadata.model import FILE_TYPE, RESERVED, Artifact
+from replica.metadata.errors import MetadataError, NotFound, PartlyDeleted
+from replica.metadata.model import FILE_TYPE, RESERVED, Artifact, Execution
 from replica.metadata.objects.reader import decode_edge
 from replica.metadata.objects.staging import roll_back_dead
 from replica.metadata.space.planner import Planner, Scope, Step
@@ -70,6 +72,7 @@ class PlanExecutor:
             try:
                 steps = await planner.plan(await select(revision))
                 self.traced.update(step.node.obj.id for step in steps if step.node.has_traces)
+                await self._preserve_forks(steps, revision)
                 await self._execute(steps)
             except _PlanOutdated:
                 continue
@@ -86,6 +89,19 @@ class PlanExecutor:
     @property
     def _done(self) -> int:
         return 0 if self._report.dry_run else len(self._report.deleted) + len(self._report.purged)
+
+    async def _preserve_forks(self, steps: list[Step], revision: int) -> None:
+        """Report the forks that outlive their source, and give them their beginnings before anything is deleted."""
+        runs = {step.node.obj.id: step.node.obj for step in steps if isinstance(step.node.obj, Execution)}
+        sources = await read_forks(self._backend, runs.values(), revision)
+        staying = [fork for fork in sources if fork not in runs]
+        for fork in filter(None, await self._backend.reader.read_stored(staying, revision)):
+            if not self._report.dry_run:
+                try:
+                    await copy_beginning(self._backend, fork.id, sources[fork.id], revision)
+                except NotFound:
+                    raise _PlanOutdated from None
+            self._report.forks[fork.id] = fork.label
 
     async def _execute(self, steps: list[Step]) -> None:
         backend, report, done = self._backend, self._report, 0

@@ -64,6 +64,8 @@ class Deletion(msgspec.Struct, kw_only=True):
     """The store ids of the ``foreign`` files."""
     errors: list[str] = []
     """Why files could not be listed or removed. The next garbage collection tries again."""
+    forks: dict[int, str] = {}
+    """The labels of the deleted runs' forks that stay, by id. Each keeps a copy of the beginning that it shared."""
 
 
 class ObjectUsage(msgspec.Struct, kw_only=True):
@@ -115,6 +117,10 @@ def describe_deletion(report: Deletion, shown_max: int = 10) -> Iterator[str]:
     yield from (f"kept: {reason}" for reason in islice(report.kept.values(), shown_max))
     if len(report.kept) > shown_max:
         yield f"and {len(report.kept) - shown_max:,} more are kept"
+    for label in islice(report.forks.values(), shown_max):
+        yield f"its fork {label} {'would keep' if report.dry_run else 'keeps'} a copy of the beginning that they share"
+    if len(report.forks) > shown_max:
+        yield f"and {len(report.forks) - shown_max:,} more forks"
     if report.traces:
         verb = "would delete" if report.dry_run else "deleted"
         yield f"{verb} {report.traces:,} trace{'' if report.traces == 1 else 's'}"

@@ -51,12 +51,17 @@ class _Series:
         self.unaligned: set[str] = set()
         self._steps: dict[str, _Step] = {}
         """The last step of each metric that was logged since the newest save."""
+        self._first_steps: dict[str, _Step] = {}
+        """The first step since then, of that save's ``keep_best`` metrics."""
         self._open_from: dict[str, int] = {}
         """For each metric, the number of the oldest save that may still receive it."""
 
     def match(self, step: _Step, values: Mapping[str, float]) -> list[tuple[_Save, list[str]]]:
         """Give the saves at a step their values, and return them with the names."""
         self._steps.update(dict.fromkeys(values, step))
+        for name in self.newest.keep_best:
+            if name in values:
+                self._first_steps.setdefault(name, step)
         if self.newest.first_after is None:
             self.newest.first_after = values
         matches = []
@@ -78,19 +83,20 @@ class _Series:
         return name in save.metrics or name in save.keep_best or len(save.metrics) < MODEL_METRICS_MAX
 
     def find_unaligned(self, save: _Save) -> list[str]:
-        """Return the ``keep_best`` metrics whose last values look like the validation of the save before this one."""
+        """Return the ``keep_best`` metrics that look like the validation of the previous save, at another step."""
         previous, found = self.newest, []
         for name in save.keep_best:
-            step = self._steps.get(name)
+            step = self._first_steps.get(name)
             if step is None or step in self.by_step:
                 continue
             follows_save = name in (previous.first_after or ())
+            is_at_this_save = self._steps[name] == save.step
             if name not in previous.logged_before:
                 # Of "save 400, train, validate 500, save 500", the value is plainly the second save's.
-                is_unaligned = follows_save or step != save.step
+                is_unaligned = follows_save or not is_at_this_save
             else:
                 # A check before the training has logged it first. Then "train, save, validate" still shows the order.
-                is_unaligned = follows_save and step != save.step and name not in previous.last_before
+                is_unaligned = follows_save and not is_at_this_save and name not in previous.last_before
             if is_unaligned:
                 found.append(name)
         return found
@@ -101,7 +107,7 @@ class _Series:
         # A metric that is logged where nothing was saved may count epochs while the versions count batches. Its
         # epoch 99 must not reach the version of batch 99.
         self._open_from |= {name: save.number for name, step in self._steps.items() if step not in self.by_step}
-        self.newest, self._steps = save, {}
+        self.newest, self._steps, self._first_steps = save, {}, {}
         if len(self.by_step) > STEPS_MAX:
             del self.by_step[next(iter(self.by_step))]
 

@@ -1,7 +1,8 @@
 """The attempts of a run in an export.
 
 The run's record lists them. Its hidden points and its claims follow its visible points, as those of the objects
-``ID/hidden/ATTEMPT`` and ``ID/claimed/ATTEMPT``, which earlier releases report as left out.
+``ID/hidden/ATTEMPT`` and ``ID/claimed/ATTEMPT``, which earlier releases report as left out. So they do with
+``ID/shared/source``, the copy of its beginning that a fork has of a deleted source.
 """
 
 from __future__ import annotations
@@ -11,10 +12,13 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Iterable
 from typing import Final
 
+from msgspec.structs import replace
+
+from replica.metadata.attempts.beginnings import read_beginning
 from replica.metadata.attempts.copy_merge import AttemptMerge
 from replica.metadata.attempts.history import RunHistory
 from replica.metadata.attempts.legacy import guess_exported_attempts
-from replica.metadata.attempts.media import attempt_of, list_hidden_media
+from replica.metadata.attempts.media import attempt_of, backup_id, list_hidden_media, read_hidden_media
 from replica.metadata.attempts.records import (
     CREATOR,
     NO_FENCE,
@@ -24,18 +28,26 @@ from replica.metadata.attempts.records import (
     in_order,
     with_creator,
 )
+from replica.metadata.backend import Backend
 from replica.metadata.batching import batched
 from replica.metadata.errors import InvalidValue
 from replica.metadata.lifecycle.records import Launch
 from replica.metadata.objects.puts import ENDED
 from replica.metadata.storage.codec import encode
 from replica.metadata.transfer.provenance import UNKNOWN_STEP, Provenance, inherited
-from replica.metadata.transfer.records import AttemptNote, AttemptRecord, ObjectRecord, PointsRecord, escape_floats
+from replica.metadata.transfer.records import (
+    AttemptNote,
+    AttemptRecord,
+    HiddenFile,
+    ObjectRecord,
+    PointsRecord,
+    escape_floats,
+)
 
 POINTS_PER_RECORD: Final = 1000
 
 _ATTEMPT: Final = r"[\w-]{1,128}"
-_ARCHIVED: Final = re.compile(rf"([0-9]+)/(hidden|claimed)/({_ATTEMPT})")
+_ARCHIVED: Final = re.compile(rf"([0-9]+)/(hidden|claimed|shared)/({_ATTEMPT})")
 
 
 def parse_owner(record: PointsRecord) -> tuple[str, str, str]:
@@ -80,6 +92,33 @@ def export_attempts(history: RunHistory) -> list[AttemptRecord]:
         )
         for attempt in history.attempts
     ]
+
+
+async def export_attempts_with_files(backend: Backend, history: RunHistory) -> list[AttemptRecord]:
+    """Like `export_attempts`, with the records of the hidden media that `gc` has not freed."""
+    media, records = await read_hidden_media(backend, history), []
+    for attempt, record in zip(history.attempts, export_attempts(history), strict=True):
+        files = [
+            HiddenFile(
+                id=str(backup_id(history.run.id, attempt.id, file)),
+                name=file.name or "",
+                uri=file.uri,
+                digest=file.digest,
+                custom=escape_floats(file.custom),
+            )
+            for file in media[attempt.id]
+        ]
+        records.append(replace(record, hidden_files=files))
+    return records
+
+
+async def export_beginning(backend: Backend, fork: int, revision: int) -> AsyncIterator[PointsRecord]:
+    """Yield the copy of a fork's beginning, if it has one."""
+    beginning = await read_beginning(backend, fork, revision)
+    for name in beginning.names:
+        rows = ((point.step, escape_floats(point.value), point.time_ms) for point in beginning.points(name))
+        for batch in batched(rows, POINTS_PER_RECORD):
+            yield PointsRecord(object=f"{fork}/shared/source", metric=name, points=batch)
 
 
 async def export_points(history: RunHistory) -> AsyncIterator[PointsRecord]:

@@ -12,7 +12,9 @@ import msgspec
 
 from replica.metadata.assets.aliases import decode_stamp
 from replica.metadata.assets.ordering import Stamp
+from replica.metadata.attempts.forks import SOURCE_TAG
 from replica.metadata.attempts.history import RunHistory
+from replica.metadata.attempts.version_metrics import VersionMetrics
 from replica.metadata.batching import batched
 from replica.metadata.lifecycle.experiments import read_former_names
 from replica.metadata.metrics.bulk_reader import BulkPointReader
@@ -23,7 +25,12 @@ from replica.metadata.storage.holds import hold_revisions
 from replica.metadata.storage.keys import KIND_AT_SOURCE, NONCE_BIT, trailing_id
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.traces.store import TraceStore, open_traces
-from replica.metadata.transfer.attempts import POINTS_PER_RECORD, export_attempts, export_points
+from replica.metadata.transfer.attempts import (
+    POINTS_PER_RECORD,
+    export_attempts_with_files,
+    export_beginning,
+    export_points,
+)
 from replica.metadata.transfer.provenance import read_provenance
 from replica.metadata.transfer.records import (
     VERSION,
@@ -132,10 +139,12 @@ async def _object_records(
     for typedef in await metadata.types_at(revision):
         if (typedef.kind, typedef.name) in types or not (type or filter or kind):
             yield msgspec.convert(typedef, TypeRecord, from_attributes=True)
-    resumed = set()
+    resumed, forks = set(), []
     async for record in _objects(metadata, chosen, revision):
         if isinstance(record, ObjectRecord) and record.history:
             resumed.add(int(record.id))
+        if isinstance(record, ObjectRecord) and SOURCE_TAG in record.tags:
+            forks.append(int(record.id))
         yield record
     async for record in _edges(metadata, chosen, revision):
         yield record
@@ -143,6 +152,9 @@ async def _object_records(
         yield record
     for identity in sorted(resumed):
         async for record in export_points(await RunHistory.read(metadata.backend, identity, revision)):
+            yield record
+    for identity in forks:
+        async for record in export_beginning(metadata.backend, identity, revision):
             yield record
     targets = await metadata.aliases(at=revision)
     items = await metadata.backend.db.read_prefix(metadata.keys.alias_stamps, revision) if chosen else []
@@ -164,6 +176,9 @@ async def _objects(metadata: AsyncMetadata, ids: Sequence[int], revision: int) -
         objects = [found for found in stored if found is not None]
         assert len(objects) == len(batch), "they were found at this revision"
         objects = await metadata.backend.db.pins.for_export(objects, revision)
+        versions = [each for each in objects if isinstance(each, Artifact) and each.metrics]
+        current = {each.id: each for each in await VersionMetrics(metadata.backend).as_recorded(versions, revision)}
+        objects = [current.get(each.id, each) for each in objects]
         await metadata.backend.db.pins.correct_tags(objects, tags, revision)
         owners = [each.id for each in objects if isinstance(each, Execution) or each.type == LOGGED_MODEL_TYPE]
         experiments = [each.id for each in objects if each.type == EXPERIMENT]
@@ -182,7 +197,9 @@ async def _objects(metadata: AsyncMetadata, ids: Sequence[int], revision: int) -
             own = provenance[found.id]
             if own.is_resumed:
                 history = await RunHistory.read(metadata.backend, found.id, revision)
-                record = msgspec.structs.replace(record, history=export_attempts(history))
+                record = msgspec.structs.replace(
+                    record, history=await export_attempts_with_files(metadata.backend, history)
+                )
             yield msgspec.structs.replace(
                 record,
                 uid=own.uid,

@@ -9,9 +9,10 @@ import math
 from collections import Counter
 from operator import itemgetter
 
+from replica.metadata.attempts.beginnings import add_points, read_beginning, write_beginning
 from replica.metadata.attempts.legacy import UnrecordedResume
 from replica.metadata.errors import InvalidValue
-from replica.metadata.metrics.archive import PointKey, point_key
+from replica.metadata.metrics.archive import PointArchive, PointKey, point_key
 from replica.metadata.metrics.columns import by_step
 from replica.metadata.metrics.points import validate_points
 from replica.metadata.model import Point
@@ -32,6 +33,7 @@ class PointLoader:
         self._media = plan.media
         self._resumed: dict[str, ResumedRunLoader] = {}
         self._loaded: set[str] = set()
+        self._beginnings: dict[str, PointArchive] = {}
         self._collecting = ""
         """The resumed run whose points have come last."""
         self._metric = ("", "")
@@ -55,17 +57,23 @@ class PointLoader:
         for run in self._resumed:
             if run == self._collecting or run not in self._loaded:
                 await self._resumed[run].load(self._report)
+        for fork, beginning in self._beginnings.items() if not self._report.dry_run else ():
+            backend, identity = self._metadata.backend, self._decisions[fork].id
+            here = await read_beginning(backend, identity, await backend.db.revision())
+            if len(here.to_blocks()) < len(beginning.to_blocks()):  # it has none, or that of an interrupted import
+                await write_beginning(backend, identity, beginning)
 
     async def load(self, record: PointsRecord) -> None:
         """Import the points of one record. Those of a resumed run are collected until the next object's come."""
         report, (owner, kind, attempt) = self._report, parse_owner(record)
-        if self._collecting not in {"", owner}:
+        is_beginning = kind == "shared"
+        if self._collecting and (is_beginning or self._collecting != owner):
             await self._writer.flush()
             await self._resumed[self._collecting].load(report)
             self._loaded.add(self._collecting)
-        self._collecting = owner if owner in self._resumed else ""
+        self._collecting = owner if owner in self._resumed and not is_beginning else ""
         decision = self._decisions.get(owner)
-        is_listed = not kind or (owner in self._resumed and attempt in self._resumed[owner].attempt_ids)
+        is_listed = not kind or is_beginning or (owner in self._resumed and attempt in self._resumed[owner].attempt_ids)
         if decision is None or not is_listed:
             report.left_out["points of what was not brought along"] += len(record.points)
             return
@@ -75,6 +83,8 @@ class PointLoader:
         except InvalidValue as error:
             report.left_out[f"points: {error.reason}"] += len(record.points)
             return
+        if is_beginning:
+            add_points(self._beginnings.setdefault(owner, PointArchive()), record.metric, points)
         if self._collecting:
             self._resumed[owner].add(kind, attempt, record.metric, points)
         if kind or (self._collecting and decision.action != "add"):

@@ -68,6 +68,17 @@ class AttemptNote(NamedTuple):
     time_ms: int
 
 
+class HiddenFile(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A file that a resume has hidden. Only a restore brings it back, since only a backup has its bytes."""
+
+    id: str
+    """Names it in the backup's catalog."""
+    name: str
+    uri: str
+    digest: str = ""
+    custom: dict[str, Any] = {}
+
+
 class AttemptRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """One attempt of a run. `StoredAttempt` describes most fields."""
 
@@ -81,7 +92,8 @@ class AttemptRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     outcome: Outcome | None = None
     params: dict[str, Any] = {}
     hidden_media: list[str] = []
-    """Their names. An export has neither their records nor their bytes."""
+    """Their names, also of those that `gc` has freed."""
+    hidden_files: list[HiddenFile] = []
 
 
 class ObjectRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag_field="record", tag="object"):

@@ -229,6 +229,6 @@ async def test_the_sample_of_every_spool_format_uploads_whole(tmp_path, number):
         media = {"images/val~sample+step+1", "histograms/weights+step+1", "tables/errors+step+1"}
         assert names == {"notes.txt", *(media if number >= MEDIA_FORMAT else ())}
         assert (await md.resolve("classifier@best")).version == "1"
-        if number == RETENTION_FORMAT:
+        if number >= RETENTION_FORMAT:  # from the next format on, its loss was logged after the model
             model = await md.resolve("classifier")
             assert (model.step, model.metrics, model.is_best) == (1, {"loss": 0.5}, True)

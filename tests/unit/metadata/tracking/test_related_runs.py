@@ -1,0 +1,183 @@
+"""Forks, namesakes and evaluations: what is done to one run leaves the others as they are."""
+
+import itertools
+import pickle
+
+import pandas as pd
+import pytest
+
+import synod
+from replica.metadata.errors import InvalidValue, NotFound, WrongState
+from tests.unit.metadata.tracking.test_best_checkpoint import command, where
+from tests.unit.metadata.tracking.test_requeue import PREEMPTED, job, local_store, log  # noqa: F401 - fixtures
+
+# ruff: noqa: F811
+
+pytestmark = pytest.mark.usefixtures("local_store")
+
+
+def shown(md, run):
+    return {curve.metric: [point.value for point in curve.points] for curve in md.curves([run], shared=True)}
+
+
+def family(job):
+    """Return a run that was resumed after its fork began, that fork, and the fork's fork."""
+    first = log(log(job.start(name="first", key="a"), [1, 1, 1]), [7], "early")
+    first.finish(PREEMPTED)
+    second = log(job.start(name="second", key="b", fork_from=first.id, step=2), [2, 2])
+    second.finish()
+    log(job.start(key="a", step=1), [9, 9]).finish()
+    third = log(job.start(name="third", key="c", fork_from=second.id, step=3), [3])
+    third.finish()
+    return [first.id, second.id, third.id]
+
+
+@pytest.mark.parametrize("order", list(itertools.permutations(range(3), 2)), ids=str)
+def test_deleting_one_run_changes_no_curve_of_another(job, order):
+    runs = family(job)
+    before = {run: (shown(job.md, run), job.md.summaries([run])[run]) for run in runs}
+    assert [before[run][0]["loss"] for run in runs] == [[1, 9, 9], [1, 1, 2, 2], [1, 1, 2, 3]]
+    for index in order:
+        job.md.delete(runs[index])
+        del before[runs[index]]
+        assert {run: (shown(job.md, run), job.md.summaries([run])[run]) for run in before} == before
+
+
+def test_a_deletion_names_the_forks_and_a_backup_has_their_beginnings(job, tmp_path):
+    first, second, _ = family(job)
+    revision = job.md.revision()
+    assert "its fork synod.run:second would keep" in command(job, "delete", str(first), "--dry-run").output
+    assert job.md.revision() == revision
+    assert job.md.delete(first).forks == {second: "synod.run:second"}
+    assert [point.value for point in job.md.metric(second, "loss")] == [2, 2]
+    job.md.backup(tmp_path / "backup")
+    copy = synod.Metadata(job.store, prefix=f"copy-{job.prefix}")
+    for _ in range(2):
+        assert not copy.restore(tmp_path / "backup").imported.left_out
+    run = synod.get_run("third", endpoints=job.store.url, prefix=f"copy-{job.prefix}")
+    assert list(run.curves("loss", shared=True).to_pandas()["value"]) == [1, 1, 2, 3]
+
+
+def test_a_fork_is_in_the_experiment_and_the_lineage_of_its_source_and_keeps_its_key(job, tmp_path):
+    (weights := tmp_path / "weights").write_text("weights")
+    source = log(job.start(name="pre", experiment="e"), [1, 1])
+    source.finish()
+    for _ in range(2):  # the same job id, and a requeue
+        fork = job.start(name="cool", fork_from=source.id, step=1)
+        model = fork.log_model(weights, "net")
+        fork.finish(PREEMPTED)
+    assert list(job.md.runs("e")["name"]) == ["cool", "pre"]
+    assert list(job.md.runs("default")["name"]) == ["cool"]
+    assert job.md.lineage(model, direction="up").depth == {model.id: 0, fork.id: 1, source.id: 2}
+    assert job.md.lineage(source.id, direction="down").depth[model.id] == 2
+    assert job.md.lineage(model, direction="up", hops=1).cut == {fork.id}
+    assert job.start(experiment="e", reopen=True).id == source.id
+
+
+COMMANDS = [
+    "delete synod.run:base",
+    "prune synod.run:base --keep 1",
+    "prune base --keep 1",
+    "cancel synod.run:base",
+    "attempts synod.run:base --detach 1",
+    "tag synod.run:base --remove note",
+    "delete synod.file:notes",
+    "archive synod.file:notes",
+    "purge synod.file:notes",
+]
+
+
+def test_no_destructive_command_or_call_chooses_among_namesakes(job):
+    for key in ("mine", "theirs"):
+        run = job.start(name="base", key=key, experiment=key, tags={"note": key})
+        run.log_artifact(b"text", "notes")
+        run.finish(PREEMPTED)
+    revision, md = job.md.revision(), job.md
+    for line in COMMANDS:
+        result = command(job, *line.split())
+        assert (line, result.exit_code, "several" in result.output) == (line, 2, True)
+    for call in (md.delete, md.prune, md.cancel, lambda ref: md.detach_attempt(ref, 1)):
+        with pytest.raises(InvalidValue, match=rf"{run.id} \(FAILED, in 'theirs'\), \d+ \(FAILED, in 'mine'\)"):
+            call("synod.run:base")
+    assert (md.revision(), md.lookup("synod.run:base").id) == (revision, run.id)
+    md.delete(run.id)
+    assert md.delete("synod.run:base").deleted
+
+
+@pytest.mark.parametrize("limit", [None, 1])
+def test_an_order_by_a_metric_of_another_experiment_warns(job, caplog, limit):
+    log(job.start(experiment="a"), [1]).finish()
+    log(job.start(experiment="b"), [1], "acc").finish()
+    job.md.runs("b", order_by="-metrics.acc", limit=limit)
+    assert "none of the selected" not in caplog.text
+    job.md.runs("a", order_by="-metrics.acc", limit=limit)
+    assert "none of the selected runs has the metric 'acc'" in caplog.text
+
+
+def test_an_evaluation_leaves_a_training_running_and_then_complete(job):
+    job.start(step=0).finish(PREEMPTED)
+    training = log(job.start(step=0), [3, 2])
+    training.log_artifact(b"draft", "report.txt")
+    logged = synod.get_run(training.id, **where(job))
+    logged.log({"test": {"acc": 0.5}})
+    logged.log_artifact(b"final", "report.txt")
+    log(training, [1]).finish()
+    logged.log({"errors": pd.DataFrame({"id": [4], "text": ["a"]}), "f1": 0.25}, step=2)
+    with pytest.raises(InvalidValue):
+        logged.log_metrics({"f1": "good"})
+    assert (job.run.state, job.values(), len(job.md.attempts(job.run))) == ("COMPLETE", [3, 2, 1], 2)
+    assert [[(each.step, each.value) for each in curve.points] for curve in logged.curves("test.acc", "f1")] == [
+        [(1, 0.5)],
+        [(2, 0.25)],
+    ]
+    assert logged.download("report.txt").read_text() == "final"
+    assert logged.table("errors").to_dict("list") == {"id": [4], "text": ["a"]}
+    assert not job.sync()
+
+
+def test_a_resume_by_id_names_the_safe_way_when_it_displaces_a_process(job, caplog):
+    job.start().finish(PREEMPTED)
+    job.start(key=None, resume=job.run.id)
+    job.start()
+    assert "get_run" not in caplog.text
+    job.start(key=None, resume=job.run.id).finish()
+    assert caplog.text.count(f"synod.get_run({job.run.id}).log()") == 1
+    with pytest.raises(WrongState, match="get_run"):
+        job.start(key=None, resume=job.run.id)
+
+
+def test_a_table_is_read_by_its_name_and_hidden_ones_are_in_a_backup(job, tmp_path):
+    for first in (0, 1):
+        run = job.start(step=first)
+        for step in range(first, 2):
+            run.log({"val/errors": pd.DataFrame({"attempt": [first], "step": [step]})}, step=step)
+        run.flush()
+        run.finish(PREEMPTED)
+    logged = synod.get_run(job.run, **where(job))
+    assert [logged.table("val/errors", step=step).to_numpy().tolist() for step in (None, 0)] == [[[1, 1]], [[0, 0]]]
+    with pytest.raises(NotFound, match="available: val/errors"):
+        logged.table("errors")
+    assert job.md.backup(tmp_path / "backup").files == 3
+    job.md.delete(job.run)
+    job.md.gc(grace_s=0)
+    assert [job.md.restore(tmp_path / "backup").copied_files for _ in range(2)] == [3, 0]
+    detached = synod.get_run(job.md.detach_attempt(job.run, 1), **where(job))
+    assert detached.table("val/errors").to_numpy().tolist() == [[0, 1]]
+
+
+def test_mixed_parameters_keep_their_values_and_are_text_in_parquet(job, tmp_path):
+    for key, (lr, layers) in enumerate([(0.1, [1, 2]), ("auto", [3]), (None, [4])]):
+        job.start(key=key, params={"lr": lr, "layers": layers, "seed": key}).finish()
+    frame = job.md.runs(order_by="params.seed")
+    frame[frame["state"] == "COMPLETE"].to_parquet(tmp_path / "runs.parquet")
+    written = pd.read_parquet(tmp_path / "runs.parquet")
+    assert (list(frame["params.lr"]), list(written["params.lr"].fillna("-"))) == (
+        [0.1, "auto", None],
+        ["0.1", "auto", "-"],
+    )
+    assert ([list(each) for each in written["params.layers"]], list(written.index)) == (
+        [[1, 2], [3], [4]],
+        list(frame.index),
+    )
+    loaded = pickle.loads(pickle.dumps(frame))
+    assert (type(loaded), loaded.equals(frame), loaded.attrs) == (pd.DataFrame, True, frame.attrs)
