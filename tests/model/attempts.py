@@ -3,7 +3,7 @@
 It has no rules for what arrives out of order, which is left to `tests.laws`.
 
 A record is one of ``("point", name, step, value)``, ``("param", name, value)``, ``("tag", name, value)``,
-``("file", name, content, time, keep, pattern)``, ``("model", name, content, time, keep, alias)``,
+``("file", name, content, time, keep, pattern)``, ``("model", name, content, time, keep, alias, step)``,
 ``("media", name, content, time, step)`` and ``("end", state)``, which for a failure follows ``("traceback",)``.
 """
 
@@ -37,6 +37,8 @@ def start(model, attempt, run=None, *, leased):
     if attempt.step is not None:
         run.points = [point for point in run.points if point[1] < attempt.step]
         run.files = [file for file in run.files if file.step is None or file.step < attempt.step]
+        for output in (*run.files, *run.versions):
+            output.is_cut_off |= attempt.step == 0 or (output.step is not None and output.step > attempt.step)
     attempt.run = run
     steps = [step for _, step, _ in run.points] + [file.step for file in run.files if file.step is not None]
     attempt.next_step = max(steps, default=-1) + 1 if attempt.step is None else attempt.step
@@ -100,16 +102,16 @@ def _apply(model, attempt, record):
         case ("file", name, content, time, keep, pattern):
             run.files.append(File(name, content, (attempt.started, time)))
             if keep:
-                model.prune_files(run, keep, pattern or name)
+                model.prune_files(run, keep, pattern or name, with_cut_off=False)
         case ("media", name, content, time, step):
             run.files.append(File(name, content, (attempt.started, time), step=step))
-        case ("model", name, content, time, keep, alias):
-            version = model.add_version(name, content, run, order=(attempt.started, time))
+        case ("model", name, content, time, keep, alias, step):
+            version = model.add_version(name, content, run, order=(attempt.started, time), step=step)
             if alias:
                 version.model.aliases[alias] = version
                 record_moves(model)
             if keep:
-                model.prune_versions(run, keep, name)
+                model.prune_versions(run, keep, name, with_cut_off=False)
         case ("traceback",):
             run.has_traceback = True
         case ("end", state) if run.unfinished:

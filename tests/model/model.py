@@ -122,20 +122,29 @@ class Model:
             if version.model.deleted and not self.is_used(version):
                 version.state = PURGED
 
-    def prune_files(self, run, keep, pattern):
+    def prune_files(self, run, keep, pattern, *, with_cut_off=True):
         series = {}
-        for file in sorted(run.files, key=lambda file: file.order):
+        for file in run.files:
             if pattern is None or fnmatchcase(file.name, pattern):
                 series.setdefault(pattern or file.name, []).append(file)
-        superseded = [file for files in series.values() for file in files[:-keep]]
+        superseded = [file for files in series.values() for file in _superseded(files, keep, with_cut_off)]
         run.files = [file for file in run.files if file not in superseded]
 
-    def prune_versions(self, run, keep, name):
+    def prune_versions(self, run, keep, name, *, with_cut_off=True):
         series = [each for each in run.versions if each.model is self.models.get(name) and each.state != PURGED]
-        for version in sorted(series, key=lambda version: version.order)[:-keep]:
+        for version in _superseded(series, keep, with_cut_off):
             if not self.is_used(version):
                 version.state = PURGED
 
     def prune(self, run, keep, pattern):
         self.prune_files(run, keep, pattern)
         self.prune_versions(run, keep, pattern)
+
+
+def _superseded(series, keep, with_cut_off):
+    """Return all but the last of a series. What is cut off counts apart for each attempt, or not at all."""
+    groups = {}
+    for output in sorted(series, key=lambda output: output.order):
+        if with_cut_off or not output.is_cut_off:
+            groups.setdefault(output.order[0] if output.is_cut_off else None, []).append(output)
+    return [output for group in groups.values() for output in group[:-keep]]

@@ -30,6 +30,7 @@ class File:
     """It is a directory with the file ``weights``."""
     step: int | None = None
     """Only media have one."""
+    is_cut_off: bool = False
 
     @property
     def path(self):
@@ -57,6 +58,8 @@ class Version:
     """Its file lies in the artifact root, so the console serves it."""
     source: tuple[Run, str] | None = field(default=None, repr=False)
     """The run and the directory in it from which it was registered."""
+    step: int | None = None
+    is_cut_off: bool = False
 
     @property
     def ref(self):
@@ -114,6 +117,8 @@ class Attempt:
     """None until the attempt has reached the store."""
     mlflow_id: str = ""
     next_step: int = 0
+    last_step: int | None = None
+    """That of its last point, which its next version gets."""
     unsent: list[tuple] = field(default_factory=list)
     """What it has logged and not uploaded."""
     directory: Path | None = None

@@ -138,6 +138,26 @@ def check_lightning_keeps_the_best_checkpoint_that_a_resume_in_another_directory
     assert stored_steps("moved") == [4, 8]
 
 
+def check_lightning_keeps_the_best_checkpoint_of_each_monitor():
+    class TwoScores(Net):
+        def validation_step(self, batch, index):
+            super().validation_step(batch, index)
+            self.log("other", -float(abs(self.current_epoch - 2)))
+
+    savers = ModelCheckpoint(monitor="score"), ModelCheckpoint(monitor="other", mode="max", filename="other")
+    fit(SynodLogger(checkpoints="two", keep=1), *savers, ModelCheckpoint(filename="last"), model=TwoScores())
+    assert stored_steps("two") == [4, 6, 8]
+
+
+def check_lightning_keeps_what_a_resume_has_cut_off():
+    every = partial(ModelCheckpoint, "saved", "{step}", save_top_k=-1)
+    with pytest.raises(ZeroDivisionError):
+        fit(SynodLogger(checkpoints="cooled", keep=3), every(), actions={7: lambda: 1 / 0})
+    fit(SynodLogger(checkpoints="cooled", keep=1), every(), ckpt_path="saved/step=2.ckpt", max_epochs=3)
+    versions = md.model_versions("cooled", order_by="metrics.score")
+    assert [(each.step, each.is_cut_off) for each in versions] == [(6, False), (4, True), (6, True)]
+
+
 def check_lightning_asynchronous_checkpoints():
     class SlowDisk(TorchCheckpointIO):
         full_at = None
@@ -258,6 +278,7 @@ def check_lightning_manual_optimization_and_a_manual_checkpoint():
     fit(logger := SynodLogger(checkpoints="gan"), model=Adversarial(), max_epochs=1).save_checkpoint("manual.ckpt")
     fit(SynodLogger(checkpoints="gan", reopen=True), model=Adversarial(), max_epochs=2, ckpt_path="manual.ckpt")
     assert (steps(logger.run), stored_steps("gan")) == ([0, 1, 2, 3], [4, 8])
+    assert not any(version.is_cut_off for version in md.model_versions("gan"))
 
 
 def check_lightning_pruned_trials_under_one_key():
@@ -322,6 +343,19 @@ def check_transformers_checkpoint_options():
         new_trainer(SynodCallback(checkpoints=(name := next(names)), keep=2), **options).train()
         assert stored_steps(name) == expected, (options, stored_steps(name))
         assert [each.metrics["eval_score"] for each in md.model_versions(name)] == [-abs(at - 2) for at in expected]
+
+
+def check_transformers_keeps_what_a_resume_has_cut_off_and_names_its_run():
+    options = {"save_steps": 2, "metric_for_best_model": "score", "max_steps": 8}
+    callback = SynodCallback(checkpoints="bert", keep=2)
+    with pytest.raises(ZeroDivisionError):
+        new_trainer(callback, actions={7: lambda: 1 / 0}, output_dir="runs/pretrain", **options).train()
+    callback.run.finish()
+    cooldown = new_trainer(SynodCallback(checkpoints="bert", keep=1), output_dir="runs/cooldown", **options)
+    cooldown.train(resume_from_checkpoint="runs/pretrain/checkpoint-2")
+    versions = md.model_versions("bert", order_by="-metrics.eval_score")
+    assert [(each.step, each.is_cut_off) for each in versions] == [(2, False), (8, False), (4, True), (6, True)]
+    assert (md.get(callback.run.id).name, len(md.attempts(callback.run.id)) > 1) == ("pretrain", True)
 
 
 def check_transformers_logging_options():

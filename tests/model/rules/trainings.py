@@ -251,6 +251,7 @@ def _log(world, attempt, action):
             else:
                 handle.log(step := step or 0, {name: value})
             record, attempt.next_step = ("point", name, step, value), step + 1
+            attempt.last_step = step
         case ("media", kind, step):
             is_default = step is None and attempt.run is not None
             step = attempt.next_step if is_default else step or 0
@@ -269,7 +270,7 @@ def _log(world, attempt, action):
                 alias = None  # it could arrive after a later move
             content = model.new_content()
             handle.log_model(world.new_file(content), name, keep=keep, aliases=alias or ())
-            record = ("model", name, content, model.tick(), keep, alias)
+            record = ("model", name, content, model.tick(), keep, alias, attempt.last_step)
         case _:
             handle.set_tags({action[1]: action[2]})
             record = action

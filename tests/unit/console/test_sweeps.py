@@ -39,6 +39,8 @@ async def mean_curves(console, page):
 async def test_runs_are_grouped_by_several_fields_or_by_all_but_the_seed(console):
     runs = await log_sweep(console.md)
     assert "mix runs that differ in optimizer." in (await console.get("/runs?group=params.lr")).text
+    unsorted = (await console.get("/runs?column=metrics.loss.min&column=metrics.loss.max")).text
+    assert all(f"order={best_first}" in unsorted for best_first in ("metrics.loss.min", "-metrics.loss.max"))
     for query in ("group=params.lr&group=params.optimizer", "group=*"):
         page = await console.get(f"/runs?{query}&order=metrics.loss.min")
         assert "mix runs" not in page.text

@@ -385,14 +385,14 @@ def test_a_child_shares_the_file_store_of_its_parent(job, tmp_path):
 
 
 @pytest.mark.parametrize(("command", "options"), [(space.delete, []), (space.prune, ["--keep", "1"])])
-def test_a_deletion_by_name_says_that_other_runs_have_that_name(job, monkeypatch, command, options):
+def test_a_deletion_by_name_is_refused_if_other_runs_have_that_name(job, monkeypatch, command, options):
     monkeypatch.setattr("click.testing._NamedTextIOWrapper.isatty", lambda _: True)
     for name in ("it's", "it's", 'alone \\ "%'):
         job.start(name=name, key=None).finish()
-    for name, warns in (("it's", True), ('alone \\ "%', False)):
+    for name, is_shared in (("it's", True), ('alone \\ "%', False)):
         where = ["--endpoints", job.store.url, "--prefix", job.prefix]
         result = CliRunner().invoke(command, [f"synod.run:{name}", *options, *where])
-        assert (result.exit_code, "several objects" in result.output) == (0, warns)
+        assert (result.exit_code, "several objects" in result.output) == (2 if is_shared else 0, is_shared)
 
 
 def test_bad_arguments_are_refused(job):
