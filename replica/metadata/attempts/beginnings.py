@@ -13,6 +13,7 @@ from replica.kv.operations import prefix_end
 from replica.metadata.backend import Backend
 from replica.metadata.metrics.archive import Entry, PointArchive
 from replica.metadata.model import Point
+from replica.metadata.storage.archive_keys import shared_block
 from replica.metadata.storage.keys import ArchiveSection
 from replica.metadata.storage.transaction import TransactionBuilder
 
@@ -35,9 +36,9 @@ async def write_beginning(backend: Backend, fork: int, beginning: PointArchive, 
     async def build(number: int, txn: TransactionBuilder) -> None:
         for run in filter(None, (fork, source)):
             await txn.require_object(backend.keys, run)
-        txn.put(prefix + b"%06x" % number, blocks[number])
+        txn.put(backend.keys.archive(fork, shared_block(number)), blocks[number])
         if number == len(blocks) - 1:  # the rest of a longer copy, from before the source was restored
-            txn.delete_range(prefix + b"%06x" % len(blocks), prefix_end(prefix))
+            txn.delete_range(backend.keys.archive(fork, shared_block(len(blocks))), prefix_end(prefix))
 
     for number in range(len(blocks)):
         await backend.db.transact(None, partial(build, number))

@@ -37,5 +37,9 @@ def attempt_of_hidden_file(key: bytes) -> str:
     return key.removeprefix(ArchiveSection.MEDIA).partition(b"/")[0].decode()
 
 
+def shared_block(number: int) -> bytes:
+    return ArchiveSection.SHARED + b"%06x" % number
+
+
 def journal_part(name: bytes, number: int) -> bytes:
     return ArchiveSection.JOURNALS + name + b"%08x" % number

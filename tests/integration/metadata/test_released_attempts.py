@@ -11,7 +11,14 @@ import synod
 from replica.cli import main as cli
 from replica.metadata.check import check
 from replica.metadata.storage.keys import Keys
-from tests.support.releases import environment_of, released_sources, run_cli, with_each_older_client
+from tests.support.releases import (
+    LAST_AT_LEVEL_4,
+    PREVIOUS,
+    environment_of,
+    released_sources,
+    run_cli,
+    with_each_older_client,
+)
 from tests.support.shortcuts import shortcuts
 
 __all__ = ["shortcuts"]
@@ -51,6 +58,17 @@ with synod.connect() as store:
         md.delete(run)
     md.gc(grace_s=0)
 print(json.dumps([before, read()]))
+"""
+
+OLD_CLEANER = """
+import json, sys
+import synod
+from replica.metadata.check import check
+with synod.connect() as store:
+    md, fork = synod.Metadata(store), int(sys.argv[1])
+    assert not store.call(check).faults and synod.download("net").read_text() == "weights"
+    print(json.dumps([point.value for point in md.metric(fork, "loss")]))
+    md.delete(fork)
 """
 
 
@@ -112,6 +130,27 @@ def test_an_older_client_reads_resumes_checks_deletes_and_collects(tmp_path, mon
             encoded = keys.object(run).removeprefix(keys.objects)
             assert [item.key for item in store.range("md/") if encoded in item.key] == []
         assert values(md.attempt_metrics(kept, 1)) == [1] * 5
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize("release", [LAST_AT_LEVEL_4, PREVIOUS], ids=["0.5.0", "0.6.0"])
+def test_an_older_client_checks_and_deletes_a_fork_with_its_beginning_and_later_values(tmp_path, monkeypatch, release):
+    sources, weights = released_sources(tmp_path / "release", release), tmp_path / "weights"
+    monkeypatch.setenv("SYNOD_HOME", str(tmp_path))
+    monkeypatch.setenv("SYNOD_ENDPOINTS", f"file:{tmp_path}/store")
+    source = train("source", range(3), 2)
+    weights.write_text("weights")
+    with synod.start_run("fork", fork_from=source, step=2) as fork:
+        fork.log({"loss": 3})
+        fork.log_model(weights, "net")
+        fork.log({"val": 0.5}, step=2)
+    with synod.connect() as store:
+        synod.Metadata(store).delete(source)
+    command = [sys.executable, "-c", OLD_CLEANER, str(fork.id)]
+    listed = subprocess.check_output(command, cwd=sources, env=environment_of(sources))
+    assert json.loads(listed) == [3]
+    with synod.connect() as store:
+        assert (store.call(check).faults, list(store.range(Keys("md/").attempts_of(fork.id)))) == ([], [])
 
 
 @pytest.mark.heavy

@@ -67,7 +67,7 @@ def test_a_purged_version_of_a_late_attempt_does_not_count_as_a_later_one(job, s
         assert not job.sync(tmp_path / f"node-{attempt}")
         job.md.prune(job.run, pattern="net")
     job.md.prune(job.run, pattern="epoch-*")
-    assert list(job.md.files(job.run)) == ["epoch-2.pt"]
+    assert list(job.md.files(job.run)) == ["epoch-1.pt", "epoch-2.pt"]  # the last of each attempt that started over
     assert job.md.resolve("net").custom["epoch"] == 2
 
 
@@ -87,7 +87,7 @@ def test_the_order_of_attempts_survives_an_export(job, start, tmp_path):  # noqa
     job.store.call(copy)
     imported = synod.Metadata(job.store, prefix=prefix)
     (run,) = imported.find("synod.run")
-    imported.prune(run, pattern="epoch-*")
+    imported.prune(run, pattern="epoch-*", purge_cut_off=True)
     assert list(imported.files(run)) == ["epoch-1.pt"]
 
 

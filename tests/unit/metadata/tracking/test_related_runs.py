@@ -8,6 +8,8 @@ import pytest
 
 import synod
 from replica.metadata.errors import InvalidValue, NotFound, WrongState
+from replica.metadata.mlflow.store import MlflowStore
+from tests.unit.metadata.maintenance.test_restore import call
 from tests.unit.metadata.tracking.test_best_checkpoint import command, where
 from tests.unit.metadata.tracking.test_requeue import PREEMPTED, job, local_store, log  # noqa: F401 - fixtures
 
@@ -41,6 +43,14 @@ def test_deleting_one_run_changes_no_curve_of_another(job, order):
         job.md.delete(runs[index])
         del before[runs[index]]
         assert {run: (shown(job.md, run), job.md.summaries([run])[run]) for run in before} == before
+
+
+def test_gc_of_a_source_that_mlflows_client_has_deleted_leaves_its_fork_whole(job, tmp_path):
+    first, second, _ = family(job)
+    run_id = job.md.get(first).mlflow_id
+    call(job.md, lambda inner: MlflowStore(inner, str(tmp_path)).runs.set_deleted(run_id, deleted=True))
+    assert list(job.md.gc(grace_s=0).forks) == [second]
+    assert shown(job.md, second)["loss"] == [1, 1, 2, 2]
 
 
 def test_a_deletion_names_the_forks_and_a_backup_has_their_beginnings(job, tmp_path):
