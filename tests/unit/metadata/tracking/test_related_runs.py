@@ -106,9 +106,9 @@ def test_no_destructive_command_or_call_chooses_among_namesakes(job):
     for line in COMMANDS:
         result = command(job, *line.split())
         assert (line, result.exit_code, "several" in result.output) == (line, 2, True)
-    for call in (md.delete, md.prune, md.cancel, lambda ref: md.detach_attempt(ref, 1)):
+    for method in (md.delete, md.prune, md.cancel, lambda ref: md.detach_attempt(ref, 1)):
         with pytest.raises(InvalidValue, match=rf"{run.id} \(FAILED, in 'theirs'\), \d+ \(FAILED, in 'mine'\)"):
-            call("synod.run:base")
+            method("synod.run:base")
     assert (md.revision(), md.lookup("synod.run:base").id) == (revision, run.id)
     md.delete(run.id)
     assert md.delete("synod.run:base").deleted
