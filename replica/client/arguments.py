@@ -103,8 +103,13 @@ def as_tuple(value: Iterable[T], name: str) -> tuple[T, ...]:
 
 def as_pairs(value: Iterable[Any], name: str) -> list[tuple[Any, Any]]:
     """Convert a mapping, or an iterable of key-value pairs."""
+    if isinstance(value, Mapping):
+        return list(value.items())
     found = []
-    for index, each in enumerate(as_tuple(value.items() if isinstance(value, Mapping) else value, name)):
+    for index, each in enumerate(as_tuple(value, name)):
+        if each.__class__ is tuple and len(each) == 2:
+            found.append(each)
+            continue
         try:
             if isinstance(each, str | bytes | Mapping | set | frozenset):
                 raise TypeError  # a string or set of length two would unpack as a pair

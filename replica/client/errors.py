@@ -8,13 +8,14 @@ do. Callers usually need only two subclasses:
 
 Reads raise only `NotCommitted`. A `release`, `resign` or `revoke` that fails in an outage raises the error of its first
 request. The client sends it again in the background, so that error's `may_have_taken_effect` is true in either class.
+The error of `put_many` has the class of the first item that failed, and lists what became of every item.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from types import MappingProxyType
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from replica.kv.operations import AuthFailure, Failed, Failure, ReasonCode
 
@@ -28,10 +29,19 @@ class SynodError(Exception):
     """What to do next, in a sentence."""
     reason_code: int = ReasonCode.OTHER
     """Tells apart errors of one class; see `replica.kv.operations.ReasonCode`."""
+    written: Sequence[Any] = ()
+    """After `put_many`, the keys of the items that were written, as they were given."""
+    not_written: Sequence[Any] = ()
+    """After `put_many`, the keys of the items that were not written and never will be."""
+    unknown: Sequence[Any] = ()
+    """After `put_many`, the keys of the items that may have been written, or still may be."""
 
     def __str__(self) -> str:
         text = super().__str__()
         effect = "it may have taken effect" if self.may_have_taken_effect else "it had no effect"
+        if self.written or self.unknown:
+            counts = len(self.written), len(self.not_written), len(self.unknown)
+            effect = "items written: {:,}, not written: {:,}, unknown: {:,}".format(*counts)
         return f"{text} ({effect}{f'; {self.advice}' if self.advice else ''})"
 
     @property
@@ -254,6 +264,13 @@ def with_reason_code(error: E, reason_code: int) -> E:
     """Give ``error`` the reason code that a replica sent. If that is 0, infer it from the replica's message."""
     inferred = (code for kind, text, code in _EARLIER_MESSAGES if isinstance(error, kind) and text in error.reason)
     error.reason_code = reason_code or next(inferred, ReasonCode.OTHER)
+    return error
+
+
+def with_outcomes(error: E, written: Sequence[Any], not_written: Sequence[Any], unknown: Sequence[Any]) -> E:
+    """Make the error of one item that of a whole bulk write."""
+    error.written, error.not_written, error.unknown = written, not_written, unknown
+    error.may_have_taken_effect = bool(written or unknown)
     return error
 
 

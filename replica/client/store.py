@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from math import inf
 from threading import get_ident
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
@@ -16,6 +16,7 @@ from replica.client.arguments import (
     as_int,
     as_optional_int,
     as_optional_timeout,
+    as_pairs,
     as_timeout,
     make_transaction,
 )
@@ -23,12 +24,14 @@ from replica.client.auth import AsyncAuth
 from replica.client.coordination.cleanup import Cleanup
 from replica.client.coordination.leases import AsyncLease, LeaseRequest
 from replica.client.coordination.locks import ELECTIONS, LOCKS, TTL_S, AsyncElection, AsyncLock, queue_prefix
-from replica.client.errors import Closed, InvalidArgument, LeaseLost, TooLarge
+from replica.client.errors import Closed, InvalidArgument, LeaseLost, SynodError, TooLarge, with_outcomes
 from replica.client.forking import GUARD
 from replica.client.options import Consistency, OptionFields, Options, make_options, wire_consistency
 from replica.client.port import Port, PortFactory, open_port
 from replica.client.ranges import FEW_KEYS, AsyncRange, Paginator, Text, as_bytes, interval
+from replica.client.session.bulk import BulkWrite, EncodedPut, in_bulk
 from replica.client.session.connection import Connection, TrackedWrite, Waiter
+from replica.client.session.frames import SlidingDeadline
 from replica.client.session.reads import LOCAL, MONOTONIC
 from replica.client.session.routing import ReadRouter
 from replica.client.status import ReplicaStatus, collect_status
@@ -56,6 +59,7 @@ from replica.kv.operations import (
     DescribeLease,
     Get,
     Got,
+    GrantLease,
     KeepAlive,
     KeyValue,
     LeaseDescribed,
@@ -175,6 +179,43 @@ class AsyncStore:
             self._bind()
         return self._submit(operation, self._timeout_s if timeout_s is None else as_timeout(timeout_s))
 
+    async def put_many(
+        self, items: Iterable[tuple[Text, Text]] | Mapping[Any, Text], *, timeout_s: float | None = None
+    ) -> list[Written]:
+        """Set any number of keys with independent puts, and return their results in order. Much faster than a loop.
+
+        The puts are sent as fast as the link and the cluster allow, and leases are renewed meanwhile. If a key or value
+        is invalid, nothing is sent. The call is not atomic, and the refusal of one item does not stop the others.
+
+        Args:
+            timeout_s: deadline of the whole call. Without it, the call lasts until no item has made progress for
+                `Options.timeout_s`.
+
+        Raises:
+            SynodError: that of the first item that failed. Whatever its class, other items may have been written: its
+                ``written``, ``not_written`` and ``unknown`` list the keys. Nothing more is sent after it.
+        """
+        return await self._put_pairs(as_pairs(items, "items"), timeout_s)
+
+    async def _put_pairs(self, pairs: list[tuple[Text, Text]], timeout_s: float | None) -> list[Written]:
+        loop = asyncio.get_running_loop()
+        began, keys = loop.time(), [key for key, _ in pairs]
+        puts: list[EncodedPut] = []
+        try:
+            timeout_s = as_optional_timeout(timeout_s)
+            for start in range(0, len(pairs), _CHECKED_AT_ONCE):
+                if start:
+                    await asyncio.sleep(0)  # renewals go on
+                puts += [
+                    (1, self.key(key), self.value(value)) for key, value in pairs[start : start + _CHECKED_AT_ONCE]
+                ]
+            connection = self._connection()
+        except SynodError as error:
+            with_outcomes(error, [], keys, [])
+            raise
+        deadline = SlidingDeadline.starting(loop.time(), self._timeout_s) if timeout_s is None else began + timeout_s
+        return await BulkWrite(connection, puts, keys, deadline).run()
+
     def delete(
         self, key: Text, *, if_revision: int | None = None, previous: bool = False, timeout_s: float | None = None
     ) -> Future[Deleted]:
@@ -233,11 +274,18 @@ class AsyncStore:
         """Send any write operation, such as `Put`, and return a future for its result."""
         if asyncio.get_running_loop() is not self._loop:
             self._bind()
+        sliding = timeout_s is None and in_bulk.get()
         timeout_s = self._timeout_s if timeout_s is None else as_timeout(timeout_s)
         if operation.__class__ is TrackedWrite:
             tracked: TrackedWrite = operation
             self._submit(tracked.operation, timeout_s, tracked)
             return tracked.reply
+        if operation.__class__ in _LEASE_OPERATIONS:
+            future = asyncio.get_running_loop().create_future()
+            self._connection().submit_lease(operation, timeout_s, future)
+            return future
+        if sliding:
+            return self._connection().submit_sliding(operation, timeout_s)
         return self._submit(operation, timeout_s)
 
     # ------------------------------------------------------------------------------------------------------ reading
@@ -411,6 +459,9 @@ class AsyncStore:
                 operation = (1, operation.key, operation.value)  # as in `put`
         elif isinstance(operation, READ_ONLY):
             self._submit_read(waiter, operation, timeout_s, self._consistency)
+            return
+        elif operation.__class__ in _LEASE_OPERATIONS:
+            self._connection().submit_lease(operation, timeout_s, waiter)
             return
         self._submit(operation, timeout_s, waiter)
 
@@ -669,6 +720,14 @@ class AsyncStore:
         self._router = ReadRouter(self._main)
         self._submit = self._main.submit
 
+    def _connection(self) -> Connection:
+        """Return the connection for writes. Raises `Closed`."""
+        if asyncio.get_running_loop() is not self._loop:
+            self._bind()
+        if self._main is None or self._submit == self._not_bound:
+            raise Closed("the store is closed")
+        return self._main
+
     def _connect(self, *, follow_leader: bool) -> Connection:
         assert self._port is not None
         options = self.options
@@ -771,6 +830,13 @@ def count_failovers(store: AsyncStore) -> tuple[int, int]:
     return store._view.failovers, store._view.leader_probes
 
 
+def seconds_since_transfer(store: AsyncStore) -> float:
+    """Return for how long a store has not seen a large amount of its data move; infinite if it never has."""
+    if store._main is None or store._loop is None:
+        return inf
+    return store._loop.time() - store._main.engine.writes.transfer_at
+
+
 def _rebuild(kind: Callable[..., R], url: str, options: Options, opener: PortFactory) -> R:
     """Unpickle a `Store` or `AsyncStore`. Pickles refer to this function by name."""
     return kind(url, options, opener=opener)
@@ -792,5 +858,8 @@ def _bad_value(value: bytes) -> TooLarge:
 
 
 _SENT_ALONE = frozenset({ListLeases, DescribeAuth, DescribeAuthDetails, WhoAmI, ListFileTokens})
+_LEASE_OPERATIONS = frozenset({GrantLease, KeepAlive})
+_CHECKED_AT_ONCE = 16_384
+"""Items of `put_many` that are validated in one event loop iteration."""
 _STALE = wire_consistency("stale")
 _NEARBY = wire_consistency("linearizable") | LOCAL | MONOTONIC

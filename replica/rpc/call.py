@@ -99,6 +99,7 @@ class Call(Stream):
     _on_drained = _on_answered = _wake
 
     def _on_closed(self) -> None:
+        self.on_partial = None  # it refers to the receiver
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

@@ -88,6 +88,7 @@ class Stream:
         "encoding",
         "unsent",
         "done",
+        "on_partial",
         "_connection",
         "_headers_sent",
         "_window",
@@ -123,6 +124,8 @@ class Stream:
         """Bytes queued because of flow control or a full socket."""
         self.done = False
         """Whether the call has ended."""
+        self.on_partial: Callable[..., None] | None = None
+        """Called after bytes that leave their message incomplete; see `arrival.ArrivalReporter`."""
         self._connection = connection
         self._headers_sent = connection.client
         self._window = 0
@@ -305,6 +308,8 @@ class Stream:
                 parts.append(data[start:stop])
                 self._missing -= size
                 self._keep(size + CHUNK_OVERHEAD_BYTES)
+                if self.on_partial is not None and not self.done:
+                    self.on_partial(first=False)
                 return
             self._parts = None
             self._keep(-sum(map(len, parts)) - CHUNK_OVERHEAD_BYTES * len(parts))
@@ -331,6 +336,8 @@ class Stream:
                 self._missing = start + size - stop
                 self._parts = [data[start:stop]]
                 self._keep(stop - start + CHUNK_OVERHEAD_BYTES)
+                if self.on_partial is not None:
+                    self.on_partial(first=True)
                 return
             self._complete(data[start : start + size])
             start += size

@@ -24,7 +24,7 @@ from replica import __version__
 from replica.client.errors import Closed, MaybeCommitted, SynodError, Unavailable, error_of
 from replica.client.session.batching import LARGE_BATCH
 from replica.client.session.engine import SessionEngine
-from replica.client.session.frames import QUEUE_OPERATIONS_MAX
+from replica.client.session.frames import QUEUE_OPERATIONS_MAX, SlidingDeadline
 from replica.client.session.pings import Pings
 from replica.client.transport.adapter import as_callback_stream
 from replica.client.transport.background import spawn_background
@@ -34,7 +34,7 @@ from replica.client.transport.failover import LeaderProbe
 from replica.client.transport.idle_backoff import IdleBackoff
 from replica.client.transport.interface import CallbackStream, ClientStream, Port, StreamLost, is_starting
 from replica.client.transport.reconnect import Reconnect, reconnect_after
-from replica.kv.operations import Failed
+from replica.kv.operations import Failed, GrantLease, KeepAlive
 from replica.wire.typed import ClientFrame, ServerFrame, StatusReply
 
 logger = logging.getLogger("replica.client")
@@ -203,6 +203,11 @@ class Connection:
         )
 
     @property
+    def closing(self) -> bool:
+        """True once `close` has stopped waiting for pending operations."""
+        return self._closing
+
+    @property
     def reachable_endpoints(self) -> Sequence[str]:
         """The seeds, and the members' advertised addresses if those are known to work from here."""
         return self._connector.discovery.known if self._view.direct else self._port.endpoints
@@ -233,6 +238,32 @@ class Connection:
         if waiting + 1 == LARGE_BATCH:
             self._send(self._loop.time())  # `_pump`, already scheduled, delivers any completions
         return waiter
+
+    def submit_lease(self, operation: GrantLease | KeepAlive, timeout_s: float, waiter: Waiter) -> None:
+        """Queue the grant or the renewal of a lease. A renewal overtakes the queued writes. Raises `Overloaded`."""
+        if not self._awake:
+            self._wake()
+        writes = self.engine.writes
+        if isinstance(operation, KeepAlive):
+            writes.add_renewal(operation, waiter, timeout_s)
+            return
+        writes.add(operation, waiter, timeout_s)
+        if operation.lease.__class__ is int and operation.lease:
+            writes.grants[operation.lease] = waiter
+
+    def submit_sliding(self, operation: Any, timeout_s: float) -> Future[Any]:
+        """Like `submit`, but the timeout counts from the last progress of the writes."""
+        if len(self._writes) >= QUEUE_OPERATIONS_MAX:
+            return self.submit(operation, timeout_s)  # raises Overloaded
+        future: Future[Any] = self._create_future()
+        self.submit_all([operation], [future], SlidingDeadline.starting(self._loop.time(), timeout_s))
+        return future
+
+    def submit_all(self, operations: Sequence[Any], waiters: Sequence[Waiter], deadline: float) -> None:
+        """Queue the writes of a bulk writer, which bounds their number itself."""
+        if not self._awake:
+            self._wake()
+        self._writes.extend(operations, waiters, deadline)
 
     def submit_for(self, waiter: Waiter, operation: Any, timeout_s: float, *, at_once: bool) -> None:
         """Queue a write for a waiter, which may be notified before this returns. Raises `Overloaded`.

@@ -14,8 +14,13 @@ them. Duplicate or late results are ignored.
 may discard results up to it. An operation that timed out counts as completed and is never resent, unless it is
 tracked (``caller_of``).
 
-**Window.** No sequence number beyond ``acknowledged + session_window`` is used. Further operations wait in a bounded
-queue; beyond `QUEUE_OPERATIONS_MAX` they fail with `Overloaded`.
+**Windows.** No sequence number beyond ``acknowledged + session_window`` is used, and the unanswered bytes are bounded
+(`replica.client.session.window`). Further operations wait in a bounded queue; beyond `QUEUE_OPERATIONS_MAX` they fail
+with `Overloaded`. Writes get their sequence numbers in the order of their calls, except that the renewal of a lease
+overtakes the queue. So a lease outlasts its holder's backlog, and a release is never sent before the holder's writes.
+
+**Keep-alives.** An empty frame says that a response is on its way: a large frame is still arriving at either end, or
+the replica works through a backlog. A paused replica sends none, although its kernel still acknowledges bytes.
 
 **Batching.** Operations are sent at once while nothing is in flight, and otherwise linger until a response arrives
 (`replica.client.session.batching`). Stale reads, large reads and retransmissions never linger.
@@ -49,7 +54,7 @@ from operator import attrgetter
 from typing import Final, Generic, TypeVar
 
 from replica.client.errors import Indefinite, NotCommitted, SessionLost, Unavailable
-from replica.client.session.frames import Completion, FrameBuilder, Limits, decode_results
+from replica.client.session.frames import Completion, FrameBuilder, Limits, OperationQueue, decode_results
 from replica.client.session.reads import LOCAL, ReadTracker
 from replica.client.session.rejections import PERMANENT, permanent_error, reason_of
 from replica.client.session.writes import WriteTracker
@@ -157,8 +162,12 @@ class SessionEngine(Generic[T]):
         return bool(self.writes.batches or self.reads.batches)
 
     @property
+    def _queues(self) -> tuple[OperationQueue[T], ...]:
+        return (self.writes.renewals, self.writes.queue, *self.reads.queues.values())
+
+    @property
     def _queued(self) -> bool:
-        return bool(self.writes.queue.operations) or any(self.reads.queues.values())
+        return bool(self.writes.queued) or any(self.reads.queues.values())
 
     # ------------------------------------------------------------------------------------------------------- the stream
 
@@ -167,7 +176,7 @@ class SessionEngine(Generic[T]):
         assert not self.attached, "one stream at a time"
         self._attaching = True
         self._last_received = now
-        opening = not self.session and bool(self.writes.queue.operations)
+        opening = not self.session and bool(self.writes.queued)
         if opening and not self._nonce:
             self._nonce = self._new_nonce()
         return Hello(
@@ -230,17 +239,17 @@ class SessionEngine(Generic[T]):
             return None
         writes, reads, frames = self.writes, self.reads, self._frames
         resending = writes.unsent or reads.unsent
-        queue = writes.queue
+        queued = writes.queued
         reading = any(map(_OPERATIONS, reads.queues.values()))
-        if not (resending or queue.operations or reading):
+        if not (resending or queued or reading):
             if self._goodbye_pending and not self._outstanding:
                 self._goodbye_pending = False
                 return ClientFrame(goodbye=True)
             return None
-        if not self.session and queue.operations:
+        if not self.session and queued:
             self._request_reconnect(Reconnect("a session is needed for the first write", stay=True))
             return None
-        if not writes.batches and not reads.batches:
+        if not (writes.batches or reads.batches or writes.window.is_full):
             self._last_received = now
         frames.now = now
         frame = ClientFrame()
@@ -252,7 +261,7 @@ class SessionEngine(Generic[T]):
             resending = writes.unsent or reads.unsent
         if not resending:
             # Lingering writes join a frame that carries retransmitted writes anyway.
-            if queue.operations and (frame.runs or not writes.batching.should_linger(now, len(queue.operations))):
+            if queued and (frame.runs or not writes.batching.should_linger(now, queued)):
                 capacity = writes.send(frame, capacity)
             if reading:
                 reads.send(frame, capacity)
@@ -267,6 +276,8 @@ class SessionEngine(Generic[T]):
         """Handle a frame. Raises `ValueError` if it is invalid; the caller must then close the stream."""
         if frame.results or self._shows_progress(frame):
             self._last_received, self._silent_since = now, None
+            if not (frame.results or frame.read_results or frame.ByteSize()):
+                self.writes.keep_alive_received(now)
         if frame.HasField("welcome"):
             self._welcome(frame.welcome)
         if frame.endpoints:
@@ -383,7 +394,7 @@ class SessionEngine(Generic[T]):
         elif permanent is None:
             self._request_reconnect(Reconnect(reason, rejection.leader_address))
         if rejection.count:
-            self.writes.rejected(rejection, reason)
+            self.writes.rejected(rejection, reason, now)
         elif rejection.read_id:
             self.reads.rejected(rejection.read_id, code, permanent)
         elif code == Code.OVERLOADED:
@@ -419,7 +430,8 @@ class SessionEngine(Generic[T]):
         """Fail operations past their deadline, with ``diagnosis`` in the message. Call this frequently."""
         self.tick(now)
         unavailable = f"the deadline passed before a replica accepted the operation ({diagnosis})"
-        for queue in (self.writes.queue, *self.reads.queues.values()):
+        self.writes.slide_deadlines()
+        for queue in self._queues:
             expired = queue.remove_expired(now)
             if expired:
                 self._frames.completed.append((list(expired), Unavailable(unavailable)))
@@ -451,6 +463,8 @@ class SessionEngine(Generic[T]):
 
     @property
     def _awaits_answer(self) -> bool:
+        if self.writes.window.is_full and self.writes.queue.operations:
+            return True  # even if the writes that fill the window have timed out
         writes, reads = self.writes.batches, self.reads.batches
         return any(batch.sent for batch in writes.values()) or any(batch.sent for batch in reads.values())
 
@@ -460,7 +474,7 @@ class SessionEngine(Generic[T]):
 
     def fail_all(self, definite: NotCommitted, indefinite: Indefinite) -> None:
         """Fail every operation: with ``indefinite`` if it may have taken effect, else with ``definite``."""
-        for queue in (self.writes.queue, *self.reads.queues.values()):
+        for queue in self._queues:
             if queue.operations:
                 self._frames.completed.append((list(queue.clear()), definite))
         self.writes.fail_outstanding(definite, indefinite)

@@ -44,6 +44,32 @@ Completion: TypeAlias = tuple[list[T | None], Sequence[AnyResult] | SynodError]
 """Tokens with one result each, in order, or with one shared error. A token is None if already completed."""
 
 
+class SlidingDeadline(float):
+    """A deadline that moves on whenever the client's writes make progress (`WriteTracker.progress_at`)."""
+
+    __slots__ = ("timeout_s",)
+
+    timeout_s: float
+
+    @classmethod
+    def starting(cls, now: float, timeout_s: float) -> SlidingDeadline:
+        """Return the deadline ``timeout_s`` after ``now``."""
+        deadline = cls(now + timeout_s)
+        deadline.timeout_s = timeout_s
+        return deadline
+
+    def after(self, progress_at: float) -> SlidingDeadline:
+        """Return this deadline, given the time of the last progress."""
+        return max(self, self.starting(progress_at, self.timeout_s))
+
+
+def slide_marks(marks: list[tuple[int, float]], progress_at: float) -> None:
+    """Move the sliding deadlines among ``marks``, in place."""
+    for position, (start, deadline) in enumerate(marks):
+        if isinstance(deadline, SlidingDeadline):
+            marks[position] = (start, deadline.after(progress_at))
+
+
 class Batch(Generic[T]):
     """Operations taken from a queue together. A token is None once its operation has completed."""
 
@@ -83,6 +109,18 @@ class OperationQueue(Generic[T]):
             self.mark(timeout_s)
         self.operations.append(operation)
         self.tokens.append(token)
+
+    def extend(self, operations: Sequence[Any], tokens: Sequence[T], deadline: float) -> None:
+        """Append operations that share a deadline."""
+        if operations:
+            self._marks.append((len(self.operations), deadline))
+            self.mark_timeout_s = NO_TIMEOUT
+            self.operations += operations
+            self.tokens += tokens
+
+    def slide(self, progress_at: float) -> None:
+        """Move the sliding deadlines."""
+        slide_marks(self._marks, progress_at)
 
     def mark(self, timeout_s: float) -> None:
         """Start a mark whose deadline is ``timeout_s`` after the last `tick`."""
@@ -163,15 +201,20 @@ class FrameBuilder(Generic[T]):
         """Number of the frame being built."""
         self.now = 0.0
         self.batch_operations = BATCH_OPERATIONS_FIRST
-        """Estimated number of operations that fit a frame."""
+        """Estimated number of writes that fit a batch."""
         self.completed: list[Completion[T]] = []
 
-    def encode(self, batch: Batch[T], queue: OperationQueue[T], capacity: int, *, frame_empty: bool) -> bytes | None:
+    def encode(
+        self, batch: Batch[T], queue: OperationQueue[T], capacity: int, *, frame_empty: bool, target: int = 0
+    ) -> bytes | None:
         """Encode as much of ``batch`` as fits ``capacity`` bytes, and return the rest to the queue.
+
+        For writes, ``target`` is the size to aim at. Only a single operation may have more than twice that.
 
         Returns None if nothing fits this frame. A single operation that fits no frame fails with `TooLarge`, and one
         that cannot be encoded with `InvalidArgument`; the batch is then left empty.
         """
+        size_max = min(capacity, BATCH_BYTES_MAX, 2 * target or capacity)
         while True:
             count = len(batch.operations)
             try:
@@ -184,10 +227,11 @@ class FrameBuilder(Generic[T]):
                     return b""
                 _put_back_from(count // 2, batch, queue)
                 continue
-            # Adapt the batch size, so that large values are not encoded only to be put back.
-            fitting = min(self.limits.frame_bytes_max, BATCH_BYTES_MAX) * count // (len(payload) + 1)
-            self.batch_operations = max(1, min(fitting, 4 * max(count, self.batch_operations)))
-            if len(payload) <= min(capacity, BATCH_BYTES_MAX) or (count == 1 and len(payload) <= capacity):
+            if target:
+                # Adapt the batch size, so that large values are not encoded only to be put back.
+                fitting = min(self.limits.frame_bytes_max, BATCH_BYTES_MAX, target) * count // (len(payload) + 1)
+                self.batch_operations = max(1, min(fitting, 4 * max(count, self.batch_operations)))
+            if len(payload) <= size_max or (count == 1 and len(payload) <= capacity):
                 return payload
             if count == 1 and not frame_empty:
                 queue.put_back(batch)
@@ -197,7 +241,7 @@ class FrameBuilder(Generic[T]):
                 self.completed.append((batch.tokens, TooLarge(text)))
                 batch.operations, batch.tokens = [], []
                 return payload
-            half = max(1, count * min(max(capacity, 0), BATCH_BYTES_MAX) // (2 * len(payload)))
+            half = max(1, count * max(size_max, 0) // (2 * len(payload)))
             _put_back_from(half, batch, queue)
 
     def without_abandoned(self, batch: Batch[T]) -> Batch[T]:
@@ -207,19 +251,17 @@ class FrameBuilder(Generic[T]):
         try:
             abandoned = list(map(self._abandoned, tokens))
         except _CALLBACK_ERRORS:
-            abandoned = list(map(self._abandoned_or_false, tokens))
+            abandoned = list(map(self.is_abandoned, tokens))
         if not any(abandoned):
             return batch
         kept: OperationQueue[T] = OperationQueue()
         for start, end, deadline in spans(batch.marks, len(batch.operations)):
-            kept.tick(0.0)
-            for index in range(start, end):
-                if not abandoned[index]:
-                    kept.add(batch.operations[index], tokens[index], deadline)
+            wanted = [index for index in range(start, end) if not abandoned[index]]
+            kept.extend([batch.operations[index] for index in wanted], [tokens[index] for index in wanted], deadline)
         return kept.take(len(kept))
 
-    def _abandoned_or_false(self, token: T) -> bool:
-        """Ignore a waiter's exception; it recurs on completion and is reported then."""
+    def is_abandoned(self, token: T) -> bool:
+        """Return True if the caller has given up. A waiter's exception recurs on completion, and is reported then."""
         try:
             return self._abandoned(token)
         except _CALLBACK_ERRORS:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Callable
 from itertools import groupby
+from math import inf
 from typing import Any, Final, Generic, TypeVar
 
 from replica.client.errors import (
@@ -26,17 +27,19 @@ from replica.client.session.frames import (
     RAW_DECODER,
     FrameBuilder,
     OperationQueue,
+    slide_marks,
     spans,
     split_marks,
 )
 from replica.client.session.rejections import CLUSTER_WIDE, NOT_RECORDED, PER_OPERATION, PERMANENT, permanent_error
-from replica.kv.operations import AnyResult, Failed
+from replica.client.session.window import SendWindow
+from replica.kv.operations import AnyResult, Failed, KeepAlive
 from replica.wire.typed import ClientFrame, Code, Rejection
 
 T = TypeVar("T")
 
-INFLIGHT_BYTES_MAX: Final = 32 << 20
-"""No new batch is sent while this many encoded bytes are in flight."""
+OUTSTANDING_BYTES_MAX: Final = 32 << 20
+"""No new batch is sent while this many encoded bytes are kept for retransmission."""
 
 BATCH_OVERHEAD_BYTES: Final = 40
 """The size of a batch in a frame besides its operations, at most."""
@@ -123,6 +126,16 @@ class WriteTracker(Generic[T]):
         self._caller_of = caller_of
         self._frames = frames
         self.queue: OperationQueue[T] = OperationQueue()
+        self.renewals: OperationQueue[T] = OperationQueue()
+        """Renewals of leases, which are sent before `queue` and regardless of `window`. Nothing else overtakes."""
+        self.grants: dict[int, T] = {}
+        """The grants of leases with a chosen id that may be in `queue`, by id."""
+        self.window = SendWindow()
+        self.progress_at = -inf
+        """When the oldest outstanding batch was last answered, or was reported to be under way."""
+        self.transfer_at = -inf
+        """When a large amount of data was last seen to move."""
+        self._slid_to = -inf
         self.batches: dict[int, WriteBatch[T]] = {}
         """Outstanding batches by first sequence number, in ascending order."""
         self.exactly_once = True
@@ -131,13 +144,27 @@ class WriteTracker(Generic[T]):
         """True if an outstanding batch must be sent on the current stream."""
         self.batching = BatchingPolicy()
         self._next_sequence = 1
-        self._inflight_bytes = 0
+        self._outstanding_bytes = 0
 
     def add(self, operation: Any, token: T, timeout_s: float) -> None:
         """Queue a write. Raises `Overloaded` when the queue is full."""
         if len(self.queue.operations) >= QUEUE_OPERATIONS_MAX:
             raise Overloaded(f"{QUEUE_OPERATIONS_MAX} writes wait to be sent")
         self.queue.add(operation, token, timeout_s)
+
+    def add_renewal(self, operation: KeepAlive, token: T, timeout_s: float) -> None:
+        """Queue a renewal ahead of the other writes, unless its lease's grant is among them. Raises `Overloaded`."""
+        grant = self.grants.get(operation.lease) if operation.lease.__class__ is int else None
+        if (grant is not None and grant in self.queue.tokens) or len(self.renewals) >= QUEUE_OPERATIONS_MAX:
+            self.add(operation, token, timeout_s)
+        else:
+            self.renewals.tick(self.queue.now)
+            self.renewals.add(operation, token, timeout_s)
+
+    @property
+    def queued(self) -> int:
+        """Number of writes that have no sequence number yet."""
+        return len(self.queue.operations) + len(self.renewals.operations)
 
     @property
     def outstanding(self) -> int:
@@ -159,19 +186,34 @@ class WriteTracker(Generic[T]):
     # ---------------------------------------------------------------------------------------------------- sending
 
     def send(self, frame: ClientFrame, capacity: int) -> int:
-        """Add queued writes to ``frame`` as far as it and the window allow, and return the remaining capacity."""
+        """Add queued writes to ``frame`` as far as it and the windows allow, and return the remaining capacity."""
+        if self.renewals.operations:
+            # Other writes go in the next frame, because a replica handles a frame only when all of it has arrived.
+            capacity = self._send(frame, capacity, self.renewals, 0)
+        elif self._outstanding_bytes < OUTSTANDING_BYTES_MAX and (target := self.window.frame_bytes(self._frames.now)):
+            capacity = self._send(frame, capacity, self.queue, target)
+        self.batching.full = bool(self.queue.operations)
+        if self.grants and not self.queue.operations:
+            self.grants.clear()
+        return capacity
+
+    def _send(self, frame: ClientFrame, capacity: int, queue: OperationQueue[T], target: int) -> int:
+        """Add about ``target`` bytes of ``queue`` to ``frame``; with 0, as much as fits."""
         acknowledged = self.acknowledged
-        frames, queue = self._frames, self.queue
+        frames = self._frames
         limits = frames.limits
         window_end = acknowledged + limits.session_window
-        while queue.operations:
-            slots = min(window_end - self._next_sequence + 1, limits.run_operations_max, frames.batch_operations)
-            if slots <= 0 or (self._inflight_bytes >= INFLIGHT_BYTES_MAX and self.batches):
+        enough_at = capacity - target // 2 if target else -inf
+        while queue.operations and capacity > enough_at:
+            slots = min(window_end - self._next_sequence + 1, limits.run_operations_max)
+            if slots <= 0:
                 break
+            if target:
+                slots = min(slots, frames.batch_operations)
             taken = frames.without_abandoned(queue.take(slots))
             if not taken.operations:
                 continue
-            payload = frames.encode(taken, queue, capacity, frame_empty=not (frame.runs or frame.reads))
+            payload = frames.encode(taken, queue, capacity, frame_empty=not (frame.runs or frame.reads), target=target)
             if payload is None:
                 break
             if not taken.operations:
@@ -179,10 +221,9 @@ class WriteTracker(Generic[T]):
             batch = WriteBatch(self._next_sequence, taken.tokens, taken.marks, payload, frames.now)
             self._next_sequence += batch.count
             self.batches[batch.first] = batch
-            self._inflight_bytes += len(payload)
+            self._outstanding_bytes += len(payload)
             capacity -= len(payload) + BATCH_OVERHEAD_BYTES
             self._put(frame, batch, acknowledged)
-        self.batching.full = bool(queue.operations)
         return capacity
 
     def resend(self, frame: ClientFrame, capacity: int) -> int:
@@ -190,6 +231,8 @@ class WriteTracker(Generic[T]):
         for batch in list(self.batches.values()):
             if batch.overload_reason and not batch.may_commit:
                 self._give_up_late(batch)
+            if not batch.sent:
+                self._drop_abandoned(batch)
             if not batch.sent and 0 < batch.open < batch.count:
                 self._replace(batch, batch.without_completed())
         acknowledged = self.acknowledged
@@ -203,6 +246,14 @@ class WriteTracker(Generic[T]):
         self.unsent = False
         return capacity
 
+    def _drop_abandoned(self, batch: WriteBatch[T]) -> None:
+        """Do not resend the writes whose callers have given up: a cancelled call sends nothing more."""
+        for offset, token in enumerate(batch.tokens):
+            if token is not None and self._frames.is_abandoned(token):
+                batch.tokens[offset] = None
+                batch.open -= 1
+        self._drop_if_complete(batch)
+
     def _put(self, frame: ClientFrame, batch: WriteBatch[T], acknowledged: int) -> None:
         if batch.rejected_offsets:
             batch.in_doubt = batch.may_commit
@@ -210,6 +261,7 @@ class WriteTracker(Generic[T]):
         batch.sent = True
         batch.frame = self._frames.number
         self.batching.sent(batch.frame, self._frames.now)
+        self.window.sent(batch.first, len(batch.payload), self._frames.now)
         frame.runs.add(
             first_sequence=batch.first, count=batch.count, acknowledged=acknowledged, operations=batch.payload
         )
@@ -218,21 +270,39 @@ class WriteTracker(Generic[T]):
 
     def answered(self, first: int, count: int, results: list[AnyResult], now: float) -> None:
         """Handle the results of ``count`` operations starting at sequence ``first``."""
+        if self.window.answered(first, now):
+            self.transfer_at = now
+        self._note_response(first, count, now)
         batch = self.batches.get(first)
         if batch is not None and batch.count == count:
             # Common case: the response covers exactly one batch.
             del self.batches[first]
-            self._inflight_bytes -= len(batch.payload)
+            self._outstanding_bytes -= len(batch.payload)
             self.batching.closed(batch.frame, now)
             self._complete(batch, batch.tokens, results)
             return
         for part, start, end in self._overlapping(first, count):
+            self.window.release(part.first)
             tokens = part.tokens[start:end]
             part.tokens[start:end] = [None] * (end - start)
             part.open -= sum(token is not None for token in tokens)
             offset = part.first + start - first
             self._complete(part, tokens, results[offset : offset + end - start])
             self._drop_if_complete(part)
+
+    def _note_response(self, first: int, count: int, now: float) -> None:
+        """Only the oldest batch counts as progress. Else renewals would keep a write that is always refused alive."""
+        for oldest in self.batches.values():
+            if first < oldest.first + oldest.count and oldest.first < first + count:
+                self.progress_at = now
+            return
+
+    def keep_alive_received(self, now: float) -> None:
+        """Handle the report that a large frame is under way, or that the replica works through a backlog."""
+        self.transfer_at = now
+        oldest = next(iter(self.batches.values()), None)
+        if oldest is not None and oldest.sent:
+            self.progress_at = now
 
     def _complete(self, batch: WriteBatch[T], tokens: list[T | None], results: list[AnyResult]) -> None:
         completed = self._frames.completed
@@ -253,10 +323,10 @@ class WriteTracker(Generic[T]):
             operations = RAW_DECODER.decode(batch.payload)
             again: OperationQueue[T] = OperationQueue()
             for span_start, span_end, deadline in spans(batch.marks, batch.count):
-                for index in range(max(start, span_start), min(end, span_end)):
-                    token = batch.tokens[index]
-                    if token is not None:
-                        again.add(operations[index], token, deadline)
+                span = slice(max(start, span_start), min(end, span_end))
+                pairs = zip(operations[span], batch.tokens[span], strict=True)
+                wanted = [(operation, token) for operation, token in pairs if token is not None]
+                again.extend([operation for operation, _ in wanted], [token for _, token in wanted], deadline)
             batch.open -= len(again)
             batch.tokens[start:end] = [None] * (end - start)
             self._drop_if_complete(batch)
@@ -264,14 +334,19 @@ class WriteTracker(Generic[T]):
 
     # ------------------------------------------------------------------------------------------------------- rejections
 
-    def rejected(self, rejection: Rejection, reason: str) -> None:
+    def rejected(self, rejection: Rejection, reason: str, now: float) -> None:
         """Handle a rejection, which may span several batches."""
+        self.window.release(rejection.first_sequence)
+        if rejection.definite and rejection.code in PERMANENT:
+            self._note_response(rejection.first_sequence, rejection.count, now)
         for batch, start, end in self._overlapping(rejection.first_sequence, rejection.count):
+            self.window.release(batch.first)
             self._reject(batch, start, end, rejection, reason)
 
     def _give_up_late(self, batch: WriteBatch[T]) -> None:
         """Fail refused writes that are near their deadline: a retry would likely end with an unknown outcome."""
         now = self._frames.now
+        slide_marks(batch.marks, self.progress_at)
         for start, end, deadline in spans(batch.marks, batch.count):
             if deadline - now < min(RETRY_MARGIN_S, now - batch.first_sent_at):
                 self._fail(batch, start, end, OverloadTimeout(batch.overload_reason))
@@ -309,7 +384,7 @@ class WriteTracker(Generic[T]):
             else:
                 outstanding[first] = other
         self.batches = outstanding
-        self._inflight_bytes += sum(len(part.payload) for part in parts) - len(batch.payload)
+        self._outstanding_bytes += sum(len(part.payload) for part in parts) - len(batch.payload)
         self.unsent = True
 
     # ------------------------------------------------------------------------------------------- failures and deadlines
@@ -317,10 +392,19 @@ class WriteTracker(Generic[T]):
     def detached(self, reason: str) -> None:
         """Handle the end of the stream. Unanswered batches are now in doubt."""
         self.forget_frames()
+        self.window = SendWindow()
         for batch in list(self.batches.values()):
             if batch.sent:
                 self._mark_in_doubt(batch, reason)
         self.unsent = bool(self.batches)
+
+    def slide_deadlines(self) -> None:
+        """Move each `SlidingDeadline` on, if there was progress since the last call."""
+        if self.progress_at > self._slid_to:
+            self._slid_to = self.progress_at
+            self.queue.slide(self.progress_at)
+            for batch in self.batches.values():
+                slide_marks(batch.marks, self.progress_at)
 
     def expire(self, now: float, diagnosis: str, unavailable: str) -> bool:
         """Fail writes past their deadline. Return True if any of them was in flight.
@@ -378,7 +462,7 @@ class WriteTracker(Generic[T]):
 
     def _drop_if_complete(self, batch: WriteBatch[T]) -> None:
         if batch.open == 0 and self.batches.pop(batch.first, None) is not None:
-            self._inflight_bytes -= len(batch.payload)
+            self._outstanding_bytes -= len(batch.payload)
             self._close(batch)
 
     def _close(self, batch: WriteBatch[T]) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import functools
 import random
 import time
@@ -67,23 +66,10 @@ class Store:
     def put_many(
         self, items: Iterable[tuple[Text, Text]] | Mapping[Any, Text], *, timeout_s: float | None = None
     ) -> list[Written]:
-        """Set many keys with concurrent, independent puts, and return their results in order. Much faster than a loop.
+        pairs = as_pairs(items, "items")  # on the caller's thread, so that a generator may use the store
+        return self._runner.call(lambda store: store._put_pairs(pairs, timeout_s))
 
-        Not atomic: after all puts have finished, the first error is raised, and the others may have taken effect. If a
-        key or value is invalid, nothing is sent.
-        """
-        given = as_pairs(items, "items")
-
-        async def run(store: AsyncStore) -> list[Written]:
-            checked = [(store.key(key), store.value(value)) for key, value in given]
-            futures = [store.put(key, value, timeout_s=timeout_s) for key, value in checked]
-            outcomes = await asyncio.gather(*futures, return_exceptions=True)
-            for outcome in outcomes:
-                if isinstance(outcome, BaseException):
-                    raise outcome
-            return [future.result() for future in futures]
-
-        return self._runner.call(run)
+    put_many.__doc__ = AsyncStore.put_many.__doc__
 
     delete = blocking(AsyncStore.delete)
     delete_range = blocking(AsyncStore.delete_range)

@@ -15,6 +15,7 @@ from replica.client.transport import tls
 from replica.client.transport.addresses import Addresses
 from replica.client.transport.interface import Listener, PortOptions, StreamLost, measuring_space
 from replica.rpc import Call, Channel, Metadata, RpcError, Status, TlsFiles
+from replica.rpc.arrival import ArrivalReporter
 from replica.wire.typed import (
     ADMIN,
     SESSION,
@@ -54,6 +55,7 @@ class GrpcStream:
         self._waiter: asyncio.Future[None] | None = None
         self._lost: StreamLost | None = None
         self._call: Call = channel.open(_ATTACH, self, metadata=metadata)
+        self._call.on_partial = ArrivalReporter(self._report_arrival)
 
     # CallbackStream
 
@@ -111,6 +113,9 @@ class GrpcStream:
             self._end(StreamLost(f"{self._endpoint}: the replica sent a frame that cannot be decoded"))
             self._call.cancel()
             return
+        self._deliver(frame)
+
+    def _deliver(self, frame: ServerFrame) -> None:
         if self._listener is not None:
             self._listener.received(frame)
             return
@@ -118,6 +123,11 @@ class GrpcStream:
         if len(self._frames) == FRAMES_UNREAD_MAX:
             self._call.pause()
         self._wake()
+
+    def _report_arrival(self) -> None:
+        """Pass on a keep-alive, which is an empty frame, while a large response arrives."""
+        if not self._frames:
+            self._deliver(ServerFrame())
 
     def half_closed(self) -> None: ...
 

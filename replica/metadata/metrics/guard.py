@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple, TypeAlias
 
 from replica.client import Compare, Get, KeyValue
+from replica.client.session.bulk import bulk_writes
 from replica.kv.operations import TRANSACTION_OPERATIONS_MAX, Condition, Got, Simple, Transacted, Transaction
 from replica.metadata.errors import NotFound, resumed_elsewhere
 from replica.metadata.storage.database import Database
@@ -41,7 +42,8 @@ class OwnerGuard:
     ) -> tuple[Transacted, list[KeyValue | None]]:
         """Send a transaction. If a condition fails, the list has the items at `keys`, and then those at ``reads``."""
         txn = Transaction((*conditions, *self.conditions), tuple(writes), tuple(map(Get, (*self.keys, *reads))))
-        response = await (self._db.execute(txn) if resend else self._db.store.execute(txn))
+        with bulk_writes():
+            response = await (self._db.execute(txn) if resend else self._db.store.execute(txn))
         assert isinstance(response, Transacted)
         self._db.observe(response.revision)
         return response, [got.item for got in response.results if isinstance(got, Got)]

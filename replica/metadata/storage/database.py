@@ -29,6 +29,7 @@ from replica.client.errors import (
     Unsupported,
 )
 from replica.client.ranges import FEW_KEYS, PAGE_KEYS
+from replica.client.session.bulk import bulk_writes
 from replica.kv.operations import (
     Add,
     Added,
@@ -463,7 +464,11 @@ class Database:
         return result
 
     async def execute(self, operation: Put | Transaction) -> object:
-        """Execute an idempotent operation, with `retry`."""
+        """Execute an idempotent operation, with `retry`. It does not time out behind this client's own upload."""
+        with bulk_writes():
+            return await self._execute(operation)
+
+    async def _execute(self, operation: Put | Transaction) -> object:
         txn = operation if isinstance(operation, Transaction) else Transaction((), (operation,), ())
         if not _reclaiming.get() or len(txn.conditions) + len(txn.then) + len(txn.otherwise) >= OPERATIONS_MAX:
             return await self.retry(lambda: self.store.execute(operation))

@@ -14,6 +14,7 @@ from google.protobuf.message import DecodeError
 
 from replica.node.listeners import ListenerAddresses, Listeners
 from replica.rpc import Call, Metadata, RpcError, Server, Status
+from replica.rpc.arrival import ArrivalReporter
 from replica.wire import typed as wire
 
 from .access import Credentials
@@ -105,6 +106,17 @@ class _StreamHandler:
         client = forwarded_credentials(call) if forwarded else Credentials.of_call(call.metadata, call.auth, call.peer)
         self._stream = sessions.attach(None if full_access else client, on_wake=self._send, gateway=full_access)
         self._stream.addresses = addresses
+        call.on_partial = ArrivalReporter(self._report_arrival)
+
+    def _report_arrival(self) -> None:
+        """Send a keep-alive while a large frame arrives, so that the client does not start its upload over.
+
+        Not while an earlier write is unanswered: if this replica cannot commit, its client must notice the silence.
+        """
+        stream = self._stream
+        if stream.handshake_done and not stream.in_flight_operations:
+            stream.put_progress()
+            stream.wake()
 
     def _send(self) -> None:
         """Send queued frames while flow control allows, and end the call after the last one."""

@@ -216,6 +216,7 @@ ODD = st.one_of(
 A_FUTURE = object()
 
 USUAL = {
+    "items": {"key": "value"},
     "waiter": A_FUTURE,
     "key": "odd/key", "value": "1", "delta": 1, "revision": 0, "operation": Get(b"odd/key"), "conditions": (),
     "then": (), "lease": 0, "name": "odd",

@@ -716,11 +716,11 @@ def test_a_batch_respects_the_replicas_operation_limit():
 
 def test_large_values_are_spread_over_frames():
     client = Driver()
-    client.put(5, value=bytes(60_000))
-    client.attach(limits=limits(frame_bytes_max=150_000))
+    client.put(5, value=bytes(6000))
+    client.attach(limits=limits(frame_bytes_max=18_000))
     frames = []
     while (frame := client.sent()) is not None:
-        assert frame.ByteSize() <= 150_000
+        assert frame.ByteSize() <= 18_000
         frames.append([(run.first_sequence, run.count) for run in frame.runs])
     assert sum(count for frame in frames for _, count in frame) == 5
     assert len(frames) == 3
@@ -850,8 +850,8 @@ def test_a_frame_of_many_small_batches_stays_within_the_limit():
     client = Driver()
     client.put(1000, value=bytes(60))
     for _ in ("sent", "resent"):
-        client.attach(limits=limits(run_operations_max=1, frame_bytes_max=1 << 16))
-        assert 1 << 15 < client.frame().ByteSize() <= 1 << 16
+        client.attach(limits=limits(run_operations_max=1, frame_bytes_max=1 << 15))
+        assert 1 << 14 < client.frame().ByteSize() <= 1 << 15
         client.sent_batches()
         client.lose_stream()
 

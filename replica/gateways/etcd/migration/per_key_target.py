@@ -5,7 +5,6 @@ Such a store has no global revision, no leases and no import, so it is filled by
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator, Collection, Sequence
 
 from replica.client import AsyncStore, SynodError
@@ -42,12 +41,10 @@ class PerKeyTarget:
 
     async def put(self, items: Sequence[KeyValue]) -> None:
         """Write keys. Raises `MigrationError`."""
-        puts = [self._store.put(each.key, each.value) for each in items]
-        for result in await asyncio.gather(*puts, return_exceptions=True):
-            if isinstance(result, SynodError):
-                raise MigrationError(result.reason) from result
-            if isinstance(result, BaseException):
-                raise result
+        try:
+            await self._store.put_many((each.key, each.value) for each in items)
+        except SynodError as error:
+            raise MigrationError(error.reason) from error
 
     async def grant(self, lease: int, ttl_s: int) -> None:
         """Raises `MigrationError`: a source with leases is refused before this."""

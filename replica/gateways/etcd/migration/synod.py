@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Final
 
 from replica.client import AsyncStore, Compacted, Indefinite, Overloaded, PermissionDenied, Unavailable, Unsupported
+from replica.client.session.bulk import bulk_writes
 from replica.gateways.etcd.ranges import from_etcd_revision, to_etcd_revision
 from replica.kv import operations as kv
 from replica.kv.auth.records import AuthRecords
@@ -147,7 +148,8 @@ class Synod:
         attempt = 1
         while True:
             try:
-                status: kv.ImportStatus = await self._store.execute(operation)
+                with bulk_writes():
+                    status: kv.ImportStatus = await self._store.execute(operation)
             except (Indefinite, Overloaded, Unavailable):
                 if attempt == ATTEMPTS:
                     raise

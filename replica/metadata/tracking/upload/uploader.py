@@ -18,6 +18,7 @@ import msgspec
 
 from replica.client import KeyValue, Put
 from replica.client.errors import InvalidArgument, SynodError
+from replica.client.store import seconds_since_transfer
 from replica.client.transport.interface import is_starting
 from replica.kv.operations import Simple
 from replica.metadata.attempts.creation import built_in_types, create_run, prepare_run, record_spool
@@ -264,13 +265,17 @@ class Uploader:
         self._answered_at = now()
 
     async def while_answered(self, work: Coroutine[Any, Any, R], timeout_s: float) -> R:
-        """Await an upload, however slow the link. Raises `TimeoutError` if one of its steps takes ``timeout_s``."""
+        """Await an upload, however slow the link. Raises `TimeoutError` if nothing moves for ``timeout_s``."""
         store = self.backend.db.store
         if store.url.startswith(LOCAL_URL):
             timeout_s = max(timeout_s, LOCAL_ANSWER_TIMEOUT_S)
-        return await unless_stalled(
-            work, timeout_s, lambda: now() if is_starting(store._port) else max(self.progress_at, self._answered_at)
-        )
+
+        def progress_at() -> float:
+            if is_starting(store._port):
+                return now()
+            return max(self.progress_at, self._answered_at, now() - seconds_since_transfer(store))
+
+        return await unless_stalled(work, timeout_s, progress_at)
 
     def add_new(self, log: Log) -> None:
         """Note that a log has just been created, so that the store need not be asked for its cursor."""
