@@ -1,7 +1,7 @@
 """Collects the files that a container needs to run a protocol which is not part of Synod.
 
-They are the protocol's file or package, and the pure-Python packages that it imports. The image searches `SITE` after
-its own packages, so nothing that is copied can replace one of those.
+They are the protocol's file or package, and the neighbours and pure-Python packages that it imports. The image searches
+`SITE` after its own packages, so nothing that is copied can replace one of those.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from typing import Final
 from deploy.drivers.base import DriverError
 from replica.children import python_command
 from replica.consensus.registry import BUILT_IN, GROUP
+from replica.plugin_files import MODULE_PREFIX, neighbours_of
 
 ROOT: Final = "/opt/protocol"
 SITE: Final = f"{ROOT}/site"
@@ -62,6 +63,8 @@ def protocol_files(protocol: str) -> dict[str, bytes]:
         sources |= _walk(path.parent, _target(path).rpartition("/")[0])
     elif path:
         sources[_target(path)] = path
+        for neighbour in neighbours_of(path):
+            sources |= _walk(neighbour, _target(neighbour))
     try:
         if sum(file.stat().st_size for file in sources.values()) > BYTES_MAX:
             raise DriverError(
@@ -111,7 +114,7 @@ def _imports(protocol: str) -> tuple[tuple[str, Path], ...]:
     return tuple(
         (name, Path(location))
         for name, locations in json.loads(done.stdout.splitlines()[-1]).items()
-        if name not in sys.stdlib_module_names and name not in _OWN and not name.startswith("synod_protocol_")
+        if name not in sys.stdlib_module_names and name not in _OWN and not name.startswith(MODULE_PREFIX)
         for location in filter(None, locations)
     )
 

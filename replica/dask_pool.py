@@ -24,6 +24,7 @@ from typing import Any, Final, Self, TypeVar
 
 from replica import __version__
 from replica.extras import extra
+from replica.plugin_files import neighbours_of, python_files
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -157,7 +158,8 @@ def _describe_code(packages: Sequence[str], plug_ins: Sequence[str]) -> dict[str
     for name in plug_ins:
         file = Path(name.rpartition(":")[0])
         if file.suffix == ".py":
-            code[name] = _checksum([file.parent if file.name == "__init__.py" else file]) if file.is_file() else ""
+            own = file.parent if file.name == "__init__.py" else file
+            code[name] = _checksum([own, *neighbours_of(file)]) if file.is_file() else ""
         elif name not in BUILT_IN:
             modules = sorted({each.module.partition(".")[0] for each in entry_points(group=GROUP, name=name)})
             code[name] = _checksum([_package_path(module) for module in modules]) if modules else ""
@@ -174,7 +176,7 @@ def _package_path(name: str) -> Path:
 def _checksum(paths: Sequence[Path]) -> str:
     digest = hashlib.blake2b(digest_size=5)
     for path in paths:
-        for file in sorted(path.rglob("*.py")) if path.is_dir() else [path]:
+        for file in python_files(path):
             digest.update(file.read_bytes())
     return digest.hexdigest()
 

@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import sys
 from abc import abstractmethod
 from collections.abc import Mapping
-from importlib.util import module_from_spec, spec_from_file_location
-from pathlib import Path
-from types import ModuleType
 from typing import Any, Final, cast
 
 from bench.load.clients import Client, Outcome
 from bench.results import Scalar
 from replica.kv.operations import AnyOperation, AnyResult, Delete, Deleted, Get, Got, KeyValue, Put, Written
+from replica.plugin_files import import_file
 from replica.plugins import entry_points
 
 GROUP: Final = "synod.bench_targets"
@@ -76,20 +73,5 @@ def import_plugin(name: str) -> Any:
     """Return what an entry point or ``path.py:CLASS`` refers to. Raises whatever the plug-in's import does."""
     path, _, attribute = name.rpartition(":")
     if path:
-        return getattr(_import_file(Path(path).absolute()), attribute)
+        return getattr(import_file(path), attribute)
     return entry_points(group=GROUP)[name].load()
-
-
-def _import_file(path: Path) -> ModuleType:
-    name = f"synod_target_{bytes(path).hex()}"
-    if name not in sys.modules:
-        spec = spec_from_file_location(name, path)
-        assert spec is not None
-        assert spec.loader is not None
-        sys.modules[name] = module_from_spec(spec)  # dataclasses look their module up while it runs
-        try:
-            spec.loader.exec_module(sys.modules[name])
-        except BaseException:
-            del sys.modules[name]
-            raise
-    return sys.modules[name]

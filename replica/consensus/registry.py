@@ -10,10 +10,9 @@ This is the only module of the package that reads files. No protocol imports it.
 from __future__ import annotations
 
 import importlib
-import importlib.util
-import sys
 from typing import Final
 
+from replica.plugin_files import import_file
 from replica.plugins import entry_points
 
 from .interface import ConfigurationError, ProtocolSpec
@@ -86,26 +85,10 @@ def _references() -> dict[str, set[str]]:
 
 
 def _from_file(path: str, attribute: str) -> ProtocolSpec:
-    module_name = f"synod_protocol_{path.encode().hex()}"
-    module = sys.modules.get(module_name)
-    if module is None:
-        spec = importlib.util.spec_from_file_location(module_name, path)
-        if spec is None or spec.loader is None:
-            raise ConfigurationError(f"protocol: {path} is not a Python file")
-        module = importlib.util.module_from_spec(spec)
-        # Types are resolved through sys.modules, so the module must be there before its body runs.
-        sys.modules[module_name] = module
-        try:
-            # The protocol's assertions are its invariants, so they stay under PYTHONOPTIMIZE.
-            with open(path, "rb") as source:
-                code = compile(source.read(), spec.origin or path, "exec", dont_inherit=True, optimize=0)
-            exec(code, vars(module))  # noqa: S102 - as an import would
-        except OSError as error:
-            del sys.modules[module_name]
-            raise ConfigurationError(f"protocol: {path} could not be read: {error}") from error
-        except BaseException:
-            del sys.modules[module_name]
-            raise
+    try:
+        module = import_file(path)
+    except OSError as error:
+        raise ConfigurationError(f"protocol: {path} could not be read: {error}") from error
     if not hasattr(module, attribute):
         raise ConfigurationError(f"protocol: {path} defines no {attribute!r}")
     return _checked(getattr(module, attribute), f"{path}:{attribute}")

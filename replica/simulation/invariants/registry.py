@@ -15,6 +15,7 @@ from typing import Final
 
 from replica.consensus.interface import ConfigurationError, ProtocolSpec
 from replica.consensus.registry import find_protocol
+from replica.plugin_files import builtins_beside
 from replica.plugins import entry_points
 from replica.simulation.invariants.abd import AbdChecker
 from replica.simulation.invariants.base import InvariantChecker, SingleReplicaChecker
@@ -77,7 +78,7 @@ def create_checker(name: str) -> InvariantChecker:
         known = ", ".join([*sorted({*CHECKERS, *installed}), NO_CHECKER])
         raise ConfigurationError(f"unknown invariant checker {name!r} (known: {known}; or use path.py:CLASS)")
     try:
-        found = runpy.run_path(path).get(attribute)
+        found = runpy.run_path(path, {"__builtins__": builtins_beside(path)}).get(attribute)
     except OSError as error:
         raise ConfigurationError(f"invariant checker: {path} could not be read: {error.strerror}") from None
     if found is None:
