@@ -10,11 +10,12 @@ from typing import Final
 
 import msgspec
 
-from bench.model.request_latency import LatencyModel, Overheads, RequestLatency, Traffic, configuration_of
+from bench.model.request_latency import MODELLED, LatencyModel, Overheads, RequestLatency, Traffic, configuration_of
 
 from .call_costs import COSTS, MESSAGE_MS, CallCost, mean_cost
 from .candidates import Candidate
 from .scenario import Scenario
+from .shared_keys import SINGLE_KEY_KINDS, shared_key_classes
 
 LOCALITY: Final = 0.8
 """The fraction of operations on locally owned keys, in a workload with locality."""
@@ -62,6 +63,13 @@ class WorstFailure(msgspec.Struct, frozen=True, kw_only=True):
     mean_ms: float
     at_once: int
     """The most regions or replicas that failed together. It is less than can be survived if there are very many."""
+
+
+def is_rough(scenario: Scenario, candidate: Candidate) -> bool:
+    """Return True if the prediction rests only on the protocol's kind, or misses some of the workload's conflicts."""
+    if candidate.protocol == "epaxos":
+        return not scenario.workload.shares.keys() <= SINGLE_KEY_KINDS
+    return candidate.protocol not in MODELLED
 
 
 def predict(scenario: Scenario, candidate: Candidate, *, lost: str = "") -> CallLatencies:
@@ -140,7 +148,7 @@ def _with_leader(
             configuration,
             scenario.topology,
             overheads=overheads,
-            traffic=_traffic(scenario, mean_call, rates),
+            traffic=_traffic(scenario, candidate.protocol, mean_call, rates),
             leader=leader,
             down=down,
         )
@@ -191,13 +199,13 @@ def _users(scenario: Scenario) -> dict[str, float]:
     return {region: max(1.0, share * scenario.users) for region, share in scenario.clients.items()}
 
 
-def _traffic(scenario: Scenario, mean_call: CallCost, call_rates: Mapping[str, float]) -> Traffic:
+def _traffic(scenario: Scenario, protocol: str, mean_call: CallCost, call_rates: Mapping[str, float]) -> Traffic:
     workload = scenario.workload
     conflict = workload.conflict.percent / 100 if workload.conflict else 0.0
     return Traffic(
         writes={region: rate * mean_call.writes for region, rate in call_rates.items()},
         reads={region: rate * mean_call.reads for region, rate in call_rates.items()},
         callers=_users(scenario) if workload.calls else {},
-        conflict=conflict,
+        shared_keys=shared_key_classes(workload, tuple(scenario.clients)) if protocol == "epaxos" else (),
         locality=1 - conflict if workload.conflict else LOCALITY if workload.locality else 0.0,
     )

@@ -22,7 +22,7 @@ from .candidates import Candidate, describe_losses, find_candidates
 from .network import Network
 from .placement import SiteRules, find_placed_candidates
 from .placement_costs import has_lower_bound
-from .prediction import CurrentCluster, predict
+from .prediction import CurrentCluster, is_rough, predict
 from .ranking import DEFAULT_PROTOCOL, Entry, MinimumGain, Ranking, is_close, rank
 from .scenario import Purpose, Scenario, parse_clients, parse_sites, place_replicas
 
@@ -206,7 +206,10 @@ class Question:
     def _rank(self, scenario: Scenario, candidates: list[Candidate], dropped: dict[str, str]) -> Ranking:
         if not candidates:
             raise ModelError("no protocol qualifies: " + "; ".join(f"{name}: {why}" for name, why in dropped.items()))
-        entries = (Entry(candidate=candidate, predicted=predict(scenario, candidate)) for candidate in candidates)
+        entries = (
+            Entry(candidate=candidate, predicted=predict(scenario, candidate), rough=is_rough(scenario, candidate))
+            for candidate in candidates
+        )
         return rank(entries, self._request.gain, self._network.cluster)
 
     def _scenario(self, placement: tuple[str, ...], *, replicas: int, largest_site: int) -> Scenario:

@@ -10,7 +10,6 @@ from typing import Final
 import msgspec
 
 from bench.model import ModelError
-from bench.model.request_latency import MODELLED
 from bench.results import ratio
 
 from .candidates import Candidate
@@ -43,16 +42,13 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
     candidate: Candidate
     predicted: CallLatencies
     measurement: Measurement = Measurement()
+    rough: bool = False
+    """True if the prediction may be far off; see `is_rough`."""
 
     @property
     def latencies(self) -> CallLatencies:
         """The measured latencies, or else the predicted ones."""
         return self.measurement.latencies or self.predicted
-
-    @property
-    def rough(self) -> bool:
-        """True if the prediction rests only on the protocol's kind."""
-        return self.candidate.protocol not in MODELLED
 
 
 class Ranking(msgspec.Struct, frozen=True, kw_only=True):
@@ -66,6 +62,8 @@ class Ranking(msgspec.Struct, frozen=True, kw_only=True):
     """The fastest entry that gives nothing up: MultiPaxos with majorities, unless that was left out or is slower."""
     alternatives: list[Entry]
     """For each protocol, the fastest entry that beats the baseline and the recommendation, but gains too little."""
+    unconfirmed: list[Entry] = []
+    """For each protocol, the fastest entry whose rough prediction would be worth a change, if a run confirmed it."""
 
     @property
     def by_protocol(self) -> list[Entry]:
@@ -76,7 +74,10 @@ class Ranking(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def rank(entries: Iterable[Entry], gain: MinimumGain, cluster: LiveCluster | None = None) -> Ranking:
-    """Rank at least one entry. Raises `ModelError` if some ran, and all of those are disqualified."""
+    """Rank at least one entry. Raises `ModelError` if some ran, and all of those are disqualified.
+
+    A rough prediction wins against a proper one only by a measurement.
+    """
 
     def order(entry: Entry) -> tuple[bool, bool, float, bool]:
         measurement, unusual = entry.measurement, entry.candidate.protocol != DEFAULT_PROTOCOL
@@ -87,18 +88,26 @@ def rank(entries: Iterable[Entry], gain: MinimumGain, cluster: LiveCluster | Non
         raise ModelError(f"no recommendation: no candidate passed its runs ({ordered[-1].candidate.label}: {problem})")
     measured = ordered[0].measurement.latencies is not None
     comparable = [entry for entry in ordered if entry.measurement.latencies is not None or not measured]
+    rough = [] if measured or all(entry.rough for entry in ordered) else [entry for entry in ordered if entry.rough]
+    comparable = [entry for entry in comparable if not (rough and entry.rough)]
     baseline = next((entry for entry in comparable if not entry.candidate.concessions), None)
     eligible = [entry for entry in comparable if baseline is None or _is_worth_it(entry, baseline, gain)]
     tied = [entry for entry in eligible if is_close(entry, eligible[0]) or _is_noise(entry, eligible[0])]
     recommended = _break_tie(tied, cluster)
     faster = takewhile(lambda entry: entry is not eligible[0], comparable)
     alternatives = {entry.candidate.protocol: entry for entry in reversed(list(faster))}
+    promising = {
+        entry.candidate.protocol: entry
+        for entry in reversed(rough)
+        if not is_close(recommended, entry) and (baseline is None or _is_worth_it(entry, baseline, gain))
+    }
     return Ranking(
         entries=ordered,
         tied=tied,
         recommended=recommended,
         baseline=baseline,
         alternatives=sorted(alternatives.values(), key=order),
+        unconfirmed=sorted(promising.values(), key=order),
     )
 
 

@@ -75,7 +75,11 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
         if not self.measured:
             yield "Predicted for replicas that are not saturated; --measure runs the best few."
         if any(entry.rough for entry in self.ranking.entries):
-            yield "~ marks a rough prediction, from the kind of protocol."
+            yield "~ marks a rough prediction, which wins against a proper one only by a measurement."
+        if unconfirmed := [
+            f"{entry.candidate.label} (~{entry.predicted.mean_ms:.1f} ms)" for entry in self.ranking.unconfirmed
+        ]:
+            yield f"These may be faster than the recommendation, and --measure would tell: {'; '.join(unconfirmed)}."
         topology = self.scenario.topology
         if any(
             link.loss or link.jitter_ms or link.bandwidth_mbit_s for link in (topology.link, *topology.links.values())

@@ -2,7 +2,8 @@
 
 Each formula follows the messages on a request's critical path, and routes it as Synod's client does. Quorums come from
 the protocol's own quorum system. Replicas are not saturated, but a request may wait for *other* requests that are
-ordered before it; those arrive as Poisson processes (`mean_completion_ms`). Jitter, loss and bandwidth are ignored.
+ordered before it; those arrive as Poisson processes (`mean_completion_ms`, and `contention` for Mencius and EPaxos).
+Jitter, loss and bandwidth are ignored.
 
 A protocol without a formula of its own, such as a plug-in, gets the one that its capabilities suggest.
 """
@@ -12,11 +13,13 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
+from functools import cached_property
 from itertools import pairwise
 from statistics import fmean
 from typing import Final
 
 import msgspec
+import numpy as np
 
 from deploy.topology import Topology
 from replica.client.session.routing import LINEARIZABLE_SHARE, is_clearly_nearer
@@ -25,14 +28,18 @@ from replica.consensus.interface import Configuration, Member, Options, Protocol
 from replica.consensus.membership import quorums_of
 from replica.consensus.mencius.protocol import WAITERS_MAX
 
+from .contention import EPaxosPaths, Times, epaxos_ms, mencius_ms
 from .rounds import fast_quorum
 
 MODELLED: Final = frozenset(
     {"bodega", "chain", "craq", "fpaxos", "mencius", "multipaxos", "null", "pigpaxos", "raft", "sdpaxos"}
 )
-"""The protocols whose formulas follow their code. All other predictions are rough."""
+"""The total-order protocols whose formulas follow their code. So does that of EPaxos, for commands on single keys."""
 
 INTEGRATION_STEPS: Final = 32
+
+CONFLICTS_MIN: Final = 0.01
+"""Keys are ignored if fewer of a region's commands than this meet another on them."""
 
 
 class Overheads(msgspec.Struct, frozen=True, kw_only=True):
@@ -43,6 +50,15 @@ class Overheads(msgspec.Struct, frozen=True, kw_only=True):
     sync_ms: float = 0.0
 
 
+class KeyClass(msgspec.Struct, frozen=True, kw_only=True):
+    """Keys that are about equally popular, and that the clients of several regions use."""
+
+    shares: Mapping[str, float]
+    """The fraction of each region's commands that are on one of these keys."""
+    keys: float
+    """The effective number of keys, over which those commands spread evenly."""
+
+
 class Traffic(msgspec.Struct, frozen=True, kw_only=True):
     """The load on the cluster. Rates are per second, by client region."""
 
@@ -50,8 +66,8 @@ class Traffic(msgspec.Struct, frozen=True, kw_only=True):
     reads: Mapping[str, float] = {}
     callers: Mapping[str, float] = {}
     """In a closed loop, the callers in each region. A caller's request never overlaps its own earlier ones."""
-    conflict: float = 0.0
-    """The fraction of commands that conflict with concurrent ones."""
+    shared_keys: Sequence[KeyClass] = ()
+    """The keys on which commands can conflict."""
     locality: float = 0.0
     """The fraction of commands on keys that the nearest replica owns. Any replica may own the other keys."""
 
@@ -143,6 +159,10 @@ class LatencyModel:
             read_ms = self._query_ms(region, replica, self._farthest_trip_ms(replica))
         elif self._capabilities.registers:
             read_ms = self._quorum_ms(replica, self._quorums.phase1)
+        elif self._name == "epaxos":
+            for key_class, writes_ms, reads_ms in self._epaxos_waits:
+                write_ms += key_class.shares.get(region, 0.0) * writes_ms[replica]
+                read_ms += key_class.shares.get(region, 0.0) * reads_ms[replica]
         return RequestLatency(write_ms=trip_ms + write_ms, read_ms=trip_ms + read_ms, local_read_ms=trip_ms)
 
     def replication_ms(self, replica: int) -> float:
@@ -236,7 +256,7 @@ class LatencyModel:
             "chain": self._chain_ms,
             "craq": self._chain_ms,
             "epaxos": self._epaxos_ms,
-            "mencius": self._mencius_ms,
+            "mencius": lambda at: self._mencius_ms[at],
             "sdpaxos": self._sdpaxos_ms,
         }
         if self._name in formulas:
@@ -284,35 +304,64 @@ class LatencyModel:
         busy = offered / (offered + math.exp(-offered))
         return query_ms * (1 + busy / 2)
 
+    def _matrix(self, of: Callable[[int, int], float]) -> Times:
+        """Return a value for each pair of the replicas that are up, in the order of their ids."""
+        return np.array([[of(one, other) for other in self._regions] for one in self._regions])
+
+    def _rates(self, *rates: Mapping[str, float]) -> Times:
+        by_replica = dict(self._arrivals(*rates))
+        return np.array([by_replica.get(replica, 0.0) for replica in self._regions])
+
+    def _fast_quorum_ms(self, replica: int) -> float:
+        return self._quorum_ms(replica, lambda acks: len(acks) >= fast_quorum(self._size))
+
     def _epaxos_ms(self, replica: int) -> float:
-        fast_ms = self._quorum_ms(replica, lambda acks: len(acks) >= fast_quorum(self._size))
+        """Return the time of a command without conflicts."""
+        fast_ms = self._fast_quorum_ms(replica)
         if math.isinf(fast_ms):
             return 2 * self._decision_ms(replica) + self._overheads.sync_ms
-        return fast_ms + 2 * self._overheads.sync_ms + self._traffic.conflict * self._decision_ms(replica)
+        return fast_ms + 2 * self._overheads.sync_ms
 
-    def _mencius_ms(self, replica: int) -> float:
-        """Return the wait for the skips of the earlier logs in this round, and of all logs in earlier rounds."""
-        arrivals = self._arrivals(self._traffic.writes, self._traffic.reads)
-        notified = self._few_waiters_share(replica, arrivals)
-        earlier = [peer for peer in self._regions if peer < replica]
-        learned_ms = {}
-        for peer in self._regions:
-            commit_ms = self._relayed_ms(peer, peer, replica)
-            if math.isinf(commit_ms):
-                return commit_ms
-            learned_ms[peer] = notified * min(commit_ms, self._votes_ms(peer, replica)) + (1 - notified) * commit_ms
-        alone_ms = max(self._hop_ms(replica, peer) + learned_ms[peer] for peer in (*earlier, replica))
-        predecessors = []
-        for origin, rate in arrivals:
-            skips_ms = max(self._hop_ms(origin, peer) + learned_ms[peer] for peer in self._regions)
-            round_ms = max(skips_ms, self._relayed_ms(origin, origin, replica))
-            predecessors.append((rate, round_ms - self._hop_ms(origin, replica)))
-            # Its command may take the place of its skip, and is learned only by its commit. That of a later log comes
-            # first only if other commands have taken this replica a round ahead.
-            others = sum(other_rate for at, other_rate in arrivals if at != origin)
-            precedes = 1.0 if origin < replica else 1 - math.exp(-others * self._trip_ms(replica, origin) / 2e3)
-            predecessors.append((precedes * rate, self._relayed_ms(replica, origin, replica)))
-        return mean_completion_ms(alone_ms, predecessors)
+    @cached_property
+    def _epaxos_waits(self) -> list[tuple[KeyClass, dict[int, float], dict[int, float]]]:
+        """What conflicts add to a write and to a read of each class of keys, by replica."""
+        alone_ms = np.array([self._command_ms(replica) for replica in self._regions])
+        if np.isinf(alone_ms).any():
+            return []
+        has_fast_path = len(self._regions) >= fast_quorum(self._size)
+        awaited_ms = {replica: self._fast_quorum_ms(replica) for replica in self._regions}
+        paths = EPaxosPaths(
+            hops=self._matrix(self._hop_ms),
+            fast=alone_ms,
+            accept=has_fast_path * np.array([self._decision_ms(replica) for replica in self._regions]),
+            quorums=self._matrix(lambda replica, peer: self._trip_ms(replica, peer) <= awaited_ms[replica]),
+            sync_ms=self._overheads.sync_ms,
+        )
+        waits = []
+        for key_class in self._traffic.shared_keys:
+            write_rates, read_rates = (
+                self._rates({at: rate * key_class.shares.get(at, 0.0) / key_class.keys for at, rate in rates.items()})
+                for rates in (self._traffic.writes, self._traffic.reads)
+            )
+            concurrent = (write_rates + read_rates).sum() * alone_ms.max() / 1e3
+            if write_rates.any() and concurrent * max(key_class.shares.values()) >= CONFLICTS_MIN:
+                writes_ms, reads_ms = epaxos_ms(write_rates, read_rates, paths)
+                waits.append((key_class, self._by_replica(writes_ms - alone_ms), self._by_replica(reads_ms - alone_ms)))
+        return waits
+
+    @cached_property
+    def _mencius_ms(self) -> dict[int, float]:
+        """The time of a command at each replica, with the wait for the other logs."""
+        commits_ms = self._matrix(lambda proposer, learner: self._relayed_ms(proposer, proposer, learner))
+        if np.isinf(commits_ms).any():
+            return dict.fromkeys(self._regions, math.inf)
+        traffic = self._traffic.writes, self._traffic.reads
+        notified = np.array([self._few_waiters_share(replica, self._arrivals(*traffic)) for replica in self._regions])
+        skips_ms = notified * np.minimum(commits_ms, self._matrix(self._votes_ms)) + (1 - notified) * commits_ms
+        return self._by_replica(mencius_ms(self._rates(*traffic), self._matrix(self._hop_ms), commits_ms, skips_ms))
+
+    def _by_replica(self, values: Times) -> dict[int, float]:
+        return dict(zip(self._regions, values.tolist(), strict=True))
 
     def _few_waiters_share(self, replica: int, arrivals: Sequence[tuple[int, float]]) -> float:
         """Return the probability that few enough other replicas wait for a skip, so that ``replica`` gets its votes."""

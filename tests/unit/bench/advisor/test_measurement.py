@@ -76,6 +76,12 @@ def test_a_drawback_needs_a_large_gain_beyond_the_noise(bench, sdpaxos_ms, recom
     assert json.loads(result.stdout)["recommended"]["protocol"] == recommended
 
 
+def test_a_rough_prediction_wins_by_a_measurement(bench):
+    result = bench.measure({"multipaxos": [129] * 3, "caspaxos": [60] * 3}, "--protocol multipaxos,caspaxos --json")
+    recommended = json.loads(result.stdout)["recommended"]
+    assert (recommended["protocol"], recommended["rough"]) == ("caspaxos", True)
+
+
 def test_each_candidate_is_measured_on_its_own_placement(bench):
     arguments = "--topology wan5 --place --protocol multipaxos,mencius --json"
     advice = json.loads(bench.measure({"multipaxos": [40, 40], "mencius": [80, 80]}, arguments).stdout)

@@ -33,6 +33,9 @@ def test_formulas_are_within_a_tenth_of_the_protocol_in_virtual_time(protocol, n
     model = model_of(protocol, topology, options, rate=4)
     predicted = {(region, kind): getattr(model.latency(region), f"{kind}_ms") for region, kind in measured}
     assert fmean(predicted.values()) == pytest.approx(fmean(measured.values()), rel=0.1)
+    for region in topology.regions.names:  # errors cancel in the mean
+        own, others = (fmean(side[region, kind] for kind in ("read", "write")) for side in (predicted, measured))
+        assert own == pytest.approx(others, rel=0.15), region
     if protocol in {"multipaxos", "fpaxos", "raft", "pigpaxos", "chain"}:  # their requests do not wait for others
         assert predicted == pytest.approx(measured, rel=0.03)
 
