@@ -131,14 +131,18 @@ def study(  # noqa: PLR0917 - a click command takes its options in one list
             wants_tables=False,
         )
     try:
-        page, sections = write_page(read_results(target), omitted, [*given, *(["--costs", str(used)] if used else [])])
+        result_set = read_results(target)
+        if not result_set.runs:
+            click.echo("There is no page yet: it needs at least one finished run.")
+            sys.exit(status)
+        page, sections = write_page(result_set, omitted, [*given, *(["--costs", str(used)] if used else [])])
     except ResultsError as error:
         raise click.ClickException(str(error)) from None
     _print_findings(sections)
     if agreement := describe_agreement(sections):
         click.echo(agreement)
     if pdf is not None:
-        written = write_pdfs(((each.kind, each) for each in drawings_of(read_results(target))), pdf)
+        written = write_pdfs(((each.kind, each) for each in drawings_of(result_set)), pdf)
         click.echo(printable(f"{len(written)} figures in {pdf}"))
     click.echo(printable(f"page: {page}"))
     sys.exit(status)

@@ -193,6 +193,13 @@ def test_a_printed_command_plans_the_same_run():
 # ------------------------------------------------------------------------------------------------------------ comparing
 
 
+def test_a_study_without_a_finished_run_ends_in_a_message(tmp_path):
+    (tmp_path / "costs.json").write_text("{}")
+    arguments = ["--figure", "wan", "--for", "0.01", "--costs", f"{tmp_path}/costs.json", "--into", f"{tmp_path}/out"]
+    done = CliRunner().invoke(study, arguments, catch_exceptions=False)
+    assert (done.exit_code, "it needs at least one finished run" in done.output) == (130, True)
+
+
 def views(*runs: RunResult) -> dict[str, Any]:
     directory = ResultSet(path=None, manifest=Manifest(name="study"), runs=list(runs), missing=[], problems=[])  # type: ignore[arg-type]
     return {view.name: view for view in experiments_of(directory)}
