@@ -20,7 +20,10 @@ from selenium.webdriver.support.wait import WebDriverWait
 IMAGES = Path(__file__).resolve().parent.parent / "docs/images"
 SYNOD = (sys.executable, "-m", "replica.cli")
 PLOTS_ARE_DRAWN = "return [...document.querySelectorAll('.plots .plot')].every((plot) => plot.data)"
-BENCHMARK = "bench run --protocol multipaxos,raft,epaxos --in-flight 1,16,128 --seconds 1 --repetitions 3"
+BENCHMARK = (  # the first command of the researcher's tutorial
+    "bench run --target simulated --protocol multipaxos,epaxos,mencius "
+    "--topology wan5 --replicas 5 --rate 200 --seconds 3"
+)
 
 
 @contextmanager
@@ -58,9 +61,10 @@ def capture_console(browser: webdriver.Chrome, scratch: Path) -> None:
 
 
 def capture_report(browser: webdriver.Chrome, scratch: Path) -> None:
-    """Run a short benchmark, and capture the top of its report."""
+    """Run a short benchmark, and capture the first screen of its report."""
     subprocess.run([*SYNOD, *BENCHMARK.split(), "--into", "results"], cwd=scratch, check=True)
     browser.get((scratch / "results/report.html").as_uri())
+    browser.set_window_size(1280, 943)
     browser.save_screenshot(IMAGES / "report.png")
 
 

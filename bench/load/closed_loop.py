@@ -151,7 +151,7 @@ class _Caller:
             return
         try:
             now, outcome = monotonic(), load.client.outcome(error)
-            load.collector.failure(now, error, unknown=outcome == "unknown")
+            load.collector.failure(now, error, unknown=outcome == "unknown", started=self._started)
             if self._planned is not None:
                 self._record(self._planned, now, outcome, error)
         except Exception as fault:  # noqa: BLE001 - a generator error

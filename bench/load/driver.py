@@ -132,7 +132,7 @@ class LoadDriver:
         if isinstance(error, _FailureRecorded):
             return
         outcome = self._client.outcome(error)
-        self._collector.failure(ended, error, unknown=outcome == "unknown")
+        self._collector.failure(ended, error, unknown=outcome == "unknown", started=intended)
         if recorded:
             self._recorder.add(operation, started, ended, outcome=outcome, answer=error, intended=intended)
 

@@ -20,6 +20,7 @@ import numpy.typing as npt
 
 from bench import results
 from bench.results import Latencies, Series, Summary
+from bench.results.records import STALL_MARGIN_MS
 from bench.results.weighting import Distribution, mixture, weigh, with_latencies
 from bench.workloads.distributions import KINDS
 
@@ -32,6 +33,7 @@ PAUSES_MAX: Final = 1_000
 
 _pack_sample: Final = Struct("3d").pack
 _SAMPLE_BYTES: Final = 24
+_pack_span: Final = Struct("<2d").pack
 
 Reals = npt.NDArray[np.float64]
 
@@ -80,6 +82,12 @@ class Measurements(msgspec.Struct, kw_only=True):
     leader_probes: int = 0
     waiting_s: float = 0.0
     """The age of the oldest unanswered operation at the end of the measurement interval."""
+    overlapping: int | None = None
+    """Operations that overlap the measurement interval, failed ones included; None from a generator of 0.6.0."""
+    slow_spans: bytes = b""
+    """The start and end of each of those that completed after more than `STALL_MARGIN_MS`; see `decode_spans`."""
+    failed_spans: bytes = b""
+    """The same for those that failed, or whose outcome is unknown."""
 
 
 class LatencyCollector:
@@ -106,6 +114,9 @@ class LatencyCollector:
         self._pauses: list[tuple[float, float]] = []
         self._late: list[Reals] = []
         self._offered = 0
+        self._overlapping = 0
+        self._slow_spans = bytearray()
+        self._failed_spans = bytearray()
         self.errors: dict[str, int] = {}
 
     def record(self, kind: int, started: float, ended: float) -> None:
@@ -119,8 +130,12 @@ class LatencyCollector:
         self._intended.append(intended)
         self.record(kind, started, ended)
 
-    def failure(self, ended: float, error: Exception, *, unknown: bool) -> None:
-        """Record an operation that was rejected, or whose outcome is unknown."""
+    def failure(self, ended: float, error: Exception, *, unknown: bool, started: float | None = None) -> None:
+        """Record an operation that was rejected, or whose outcome is unknown. Its latency counts from ``started``."""
+        window, started = self._window, ended if started is None else started
+        if ended >= window.measured_from and started < window.measured_to:
+            self._overlapping += 1
+            self._failed_spans += _pack_span(started - window.start, ended - window.start)
         (self._unknown if unknown else self._failed).append(ended)
         name = type(error).__name__
         self.errors[name] = self.errors.get(name, 0) + 1
@@ -145,6 +160,7 @@ class LatencyCollector:
         counts = (ends >= self._window.measured_from) & (ends < self._window.measured_to)
         self._operations += int(counts.sum())
         self._waiting_since = float(intended[ends >= self._window.measured_to].min(initial=self._waiting_since))
+        self._keep_slow(intended, ends)
         self._widen_gap(np.sort(ends[counts]))
         for kind in np.unique(kinds[counts]).tolist():
             of_kind = counts & (kinds == kind)
@@ -155,6 +171,12 @@ class LatencyCollector:
                     _record_latencies(histogram, (ends - start)[of_kind])
         if self._open:
             self._late.append((starts - intended)[counts])
+
+    def _keep_slow(self, starts: Reals, ends: Reals) -> None:
+        overlaps = (ends >= self._window.measured_from) & (starts < self._window.measured_to)
+        self._overlapping += int(overlaps.sum())
+        slow = overlaps & (ends - starts > STALL_MARGIN_MS / 1e3)
+        self._slow_spans += (np.column_stack((starts[slow], ends[slow])) - self._window.start).astype("<f8").tobytes()
 
     def _window_indexes(self, times: Reals) -> npt.NDArray[np.int64]:
         indexes = ((times - self._window.start) / self._width).astype(np.int64)
@@ -199,11 +221,19 @@ class LatencyCollector:
             offered=self._offered,
             late_ms=float(np.median(late)) * 1e3 if len(late) else 0.0,
             pauses=[*sorted(self._pauses), (self._last - window.start, window.measured_to - window.start)],
+            overlapping=self._overlapping,
+            slow_spans=bytes(self._slow_spans),
+            failed_spans=bytes(self._failed_spans),
         )
 
     def _count_by_window(self, times: Reals) -> list[int]:
         counted: list[int] = np.bincount(self._window_indexes(times), minlength=self._count).tolist()
         return counted
+
+
+def decode_spans(data: bytes) -> Reals:
+    """Return one row for each operation: its start and its end, in seconds from the start of the run."""
+    return np.frombuffer(data, dtype="<f8").reshape(-1, 2)
 
 
 def _within(times: Reals, window: Window) -> int:

@@ -199,7 +199,7 @@ def _compare_points(view: ExperimentView, first: PointView, second: PointView, *
                 alike = first.simulated and all_equal(above) and all_equal(below)
                 ratios[name] = without_interval(result) if result is not None and alike else result
     return Comparison(
-        experiment=view.title,
+        experiment=view.name if view.is_ad_hoc else view.title,
         axis=view.axis_title,
         value=first.value,
         first=first,

@@ -83,6 +83,18 @@ def share_text(estimate: Estimate | None) -> str:
     return f"{text} ± {100 * (estimate.high - estimate.low) / 2:.2g}"
 
 
+def percent_text(share: float) -> str:
+    """Format a fraction as a percentage, with two significant digits and never rounded to zero."""
+    if 0 < share < 0.0001:
+        return "<0.01%"
+    return _share(share) if share else "0%"
+
+
+def duration_text(milliseconds: float) -> str:
+    """Format a time in milliseconds, or from one second on in seconds."""
+    return f"{number(milliseconds)} ms" if milliseconds < 999.5 else f"{milliseconds / 1e3:.1f} s"
+
+
 def _share(value: float) -> str:
     return f"{value:.0%}" if value >= 0.1 else f"{100 * value:.2g}%"
 
@@ -120,9 +132,12 @@ def fault_lines(run: RunResult) -> list[str]:
         if fault.error:
             lines.append(f"{what} failed: {fault.error}")
         elif fault.pause_ms is not None:
-            lines.append(f"{what}: the longest pause was {fault.pause_ms:,.0f} ms{_idle_note(run, fault.pause_ms)}")
+            lines.append(f"{what}: the longest pause was {fault.pause_ms:,.0f} ms{_pause_note(run, fault.pause_ms)}")
         elif fault.kind in RECONFIGURATIONS:
             lines.append(f"{what} did not fall within the measurement interval, so its pause is unknown")
+    if lines and not run.impacts and run.summary.max_ms > 2e3 * run.summary.gap_s:
+        # A run of 0.6.0 or earlier, in which other operations went on completing while some waited.
+        lines.append(f"{run.deployment.label}: the slowest operation took {run.summary.max_ms:,.0f} ms")
     if run.summary.failovers or run.summary.leader_probes:
         failovers = f"client failovers{'' if run.faults else ' without a fault'}: {run.summary.failovers}"
         lines.append(f"{run.deployment.label}: {failovers}; probes for a new leader: {run.summary.leader_probes}")
@@ -130,6 +145,14 @@ def fault_lines(run: RunResult) -> list[str]:
         errors = ", ".join(f"{count} times {name}" for name, count in sorted(run.errors.items()))
         lines.append(f"{run.deployment.label}: client errors in the whole run: {errors}")
     return lines
+
+
+def _pause_note(run: RunResult, pause_ms: float) -> str:
+    """Return a remark if the pause, in which no client completed anything, is not how long operations waited."""
+    waited_ms = max((impact.longest_wait_ms for impact in run.impacts if impact.delayed or impact.failed), default=0.0)
+    if len(run.faults) == 1 and waited_ms > 2 * pause_ms:
+        return f" (of all clients at once; some operations waited {duration_text(waited_ms)})"
+    return _idle_note(run, pause_ms)
 
 
 def _idle_note(run: RunResult, pause_ms: float) -> str:

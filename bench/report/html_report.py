@@ -7,7 +7,6 @@ offline and can be archived.
 from __future__ import annotations
 
 import base64
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
@@ -16,9 +15,12 @@ import msgspec
 from bench.report.bottlenecks import explain
 from bench.report.convergence import convergence_rows
 from bench.report.formatting import fault_lines, verdict_text
+from bench.report.headlines import headline, report_title
+from bench.report.impacts import impact_rows, is_closed_loop
 from bench.report.latency_tables import call_rows, column_titles, region_rows
+from bench.report.main_plot import select_main_plot
 from bench.report.model_error import model_errors
-from bench.report.plot_selection import file_name, middle_value, select_plots
+from bench.report.plot_selection import PlotSpec, file_name, middle_value, select_plots
 from bench.report.style import Palette, render
 from bench.report.templating import environment
 from bench.report.views import ExperimentView, PointView, Predictor, deviations_of, experiments_of
@@ -49,6 +51,7 @@ def write_report(folder: ResultSet, predictor: Predictor | None = None) -> Path:
     target = folder.path / PLOTS
     target.mkdir(parents=True, exist_ok=True)
     sections = [_section(view, palette, target, folder.manifest.machine.cores, predictor) for view in views]
+    main_plot = select_main_plot(views, palette)
     name = folder.path.name
     text = (
         environment()
@@ -56,6 +59,9 @@ def write_report(folder: ResultSet, predictor: Predictor | None = None) -> Path:
         .render(
             disagreements=None if predictor is None else model_errors([(name, folder, predictor)]),
             manifest=folder.manifest,
+            title=report_title(folder.manifest, views),
+            main_plot=main_plot and _plot(main_plot.kind, main_plot, target),
+            caveats=_caveats(views),
             result_set=folder,
             sections=sections,
             deviations=deviations_of(folder.runs),
@@ -78,11 +84,15 @@ def _section(
         "compared": compared,
         "wrong": [row for row in compared if not row.good],
         "view": view,
+        "headline": headline(view),
+        "ratios": view.compared_by if len(view.labels) > 1 else [],
+        "impacts": [row for point in view.points for row in impact_rows(point)],
+        "closed_loop": any(map(is_closed_loop, view.points)),
         "rows": [point for value in view.values for label in view.labels if (point := view.at(label, value))],
         "columns": column_titles(view),
         "by_region": region_rows(view),
         "by_call": call_rows(view),
-        "plots": list(_plots(view, palette, target)),
+        "plots": [_plot(f"{file_name(view.name)}-{each.kind}", each, target) for each in select_plots(view, palette)],
         "bottlenecks": explain(view, cores),
         "networks": _networks(view),
         "failures": [run for run in view.runs if run.failure is not None],
@@ -97,16 +107,15 @@ def _section(
     }
 
 
-def _plots(view: ExperimentView, palette: Palette, target: Path) -> Iterator[Plot]:
-    for drawing in select_plots(view, palette):
-        name = f"{file_name(view.name)}-{drawing.kind}"
-        fig = drawing.draw()
-        vector = render(fig)
-        fig.set_layout_engine(None)  # the PNG reuses the layout, which costs as much as drawing
-        (target / f"{name}.svg").write_bytes(vector)
-        (target / f"{name}.png").write_bytes(render(fig, "png"))
-        address = "data:image/svg+xml;base64," + base64.b64encode(vector).decode("ascii")
-        yield Plot(name=name, text=drawing.text, data=address)
+def _plot(name: str, drawing: PlotSpec, target: Path) -> Plot:
+    """Write a plot into ``target``, and return it for embedding."""
+    fig = drawing.draw()
+    vector = render(fig)
+    fig.set_layout_engine(None)  # the PNG reuses the layout, which costs as much as drawing
+    (target / f"{name}.svg").write_bytes(vector)
+    (target / f"{name}.png").write_bytes(render(fig, "png"))
+    address = "data:image/svg+xml;base64," + base64.b64encode(vector).decode("ascii")
+    return Plot(name=name, text=drawing.text, data=address)
 
 
 def _parameters(view: ExperimentView) -> list[tuple[str, str]]:
@@ -182,6 +191,13 @@ def _resources(view: ExperimentView) -> list[dict[str, Any]]:
             for used in run.resources
         ]
     return rows
+
+
+def _caveats(views: list[ExperimentView]) -> list[str]:
+    """Return the caveats of any point. If all are simulated, the title says that instead."""
+    points = [point for view in views for point in view.points]
+    in_title = {"simulated"} if all(point.simulated for point in points) else set()
+    return list(dict.fromkeys(flag for point in points for flag in point.flags() if flag not in in_title))
 
 
 def _totals(views: list[ExperimentView]) -> dict[str, int]:

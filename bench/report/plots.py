@@ -58,15 +58,16 @@ def _predicted(axes: Any, view: ExperimentView, palette: Palette, quantity: str)
     axes.set_xlim(left, right)
 
 
-def curve(view: ExperimentView, palette: Palette) -> Any:
-    """Plot median latency against throughput, and the 99th percentile if there are few targets."""
+def curve(view: ExperimentView, palette: Palette, *, mean: bool = False) -> Any:
+    """Plot median latency against throughput, and the 99th percentile if there are few targets; or only the mean."""
+    statistic = "mean" if mean else "median"
     with figure(WIDTH, 4.6) as (fig, grid):
         axes = grid[0][0]
-        tails = len(view.labels) <= TAILS_MAX and any(point.p99 for point in view.points)
+        tails = not mean and len(view.labels) <= TAILS_MAX and any(point.p99 for point in view.points)
         banded = any(len(point.usable) >= BAND_REPETITIONS_MIN for point in view.points)
         heaviest: list[tuple[PointView, float, float]] = []
         for label in view.labels:
-            points = [(p, p.throughput, p.p50, p.p99) for p in view.of(label)]
+            points = [(p, p.throughput, p.mean if mean else p.p50, p.p99) for p in view.of(label)]
             plotted = [(p, t, m, n) for p, t, m, n in points if t is not None and m is not None]
             if not plotted:
                 continue
@@ -100,7 +101,7 @@ def curve(view: ExperimentView, palette: Palette) -> Any:
         axes.set_xlabel("throughput, operations/s")
         axes.set_ylabel("latency, ms (log)")
         axes.set_title(f"{view.title}\nlatency vs throughput, by {view.axis_title}")
-        extra = [Line2D([], [], color=INK, label="median, with 95 % band" if banded else "median")]
+        extra = [Line2D([], [], color=INK, label=f"{statistic}, with 95 % band" if banded else statistic)]
         if tails:
             extra.append(Line2D([], [], color=INK, linestyle=":", linewidth=1.3, label="99th percentile"))
         add_legend(fig, view, palette, extra)
@@ -122,12 +123,13 @@ def _name_ends(fig: Any, axes: Any, ends: Sequence[tuple[PointView, float, float
             )  # fmt: skip
 
 
-def lines(view: ExperimentView, palette: Palette) -> Any:
-    """Plot throughput and median latency along a numeric axis, with confidence bands."""
+def lines(view: ExperimentView, palette: Palette, *, mean: bool = False) -> Any:
+    """Plot throughput and median or mean latency along a numeric axis, with confidence bands."""
+    statistic = "mean" if mean else "median"
     with figure(WIDTH, 4.2, 1, 2) as (fig, grid):
         for axes, quantity, of in (
             (grid[0][0], "throughput", attrgetter("throughput")),
-            (grid[0][1], "latency", attrgetter("p50")),
+            (grid[0][1], "latency", attrgetter("mean" if mean else "p50")),
         ):
             for label in view.labels:
                 draw_series(axes, [(p, measured) for p in view.of(label) if (measured := of(p)) is not None], palette)
@@ -140,7 +142,7 @@ def lines(view: ExperimentView, palette: Palette) -> Any:
             axes.set_ylim(bottom=0)
             _predicted(axes, view, palette, quantity)
             axes.set_xlabel(view.axis_title)
-            axes.set_ylabel("throughput, operations/s" if quantity == "throughput" else "median latency, ms")
+            axes.set_ylabel("throughput, operations/s" if quantity == "throughput" else f"{statistic} latency, ms")
         set_headline(fig, view.title)
         add_legend(fig, view, palette)
         return fig

@@ -18,6 +18,8 @@ The columns are:
   ``cpu_us_per_operation`` of all replicas, also with the prefixes ``busiest_`` (one replica) and ``client_``. They are
   empty where unknown, as after a fault that reset a process's counters.
 - The digests of the run's inputs: ``topology_digest``, ``workload_digest``, ``plugin_digest`` and so on.
+- Under faults, the `FaultImpact` of the row's region: ``fault_share``, ``fault_longest_wait_ms`` and
+  ``fault_disrupted_s``.
 """
 
 from __future__ import annotations
@@ -30,7 +32,7 @@ from pathlib import Path
 from typing import Any, Final, TypeAlias
 
 from bench.results import ResultsError, ResultSet, RunResult, decode_histogram, merged_latencies, percentile_ms
-from bench.results.inputs import INPUTS
+from bench.results.inputs import CODE_INPUTS, INPUTS
 from bench.results.weighting import Distribution, supports, weighted_latencies
 from replica.extras import install_command
 from replica.spreadsheets import escape_formulas
@@ -158,6 +160,7 @@ def _of_run(result_set: ResultSet, run: RunResult, parameters: list[str]) -> Ite
         **{f"{name}_digest": run.inputs.get(name, "") for name in INPUTS},
         "run_supported_percentile": _supported_percentile(weighted_latencies(run).samples),
         "supported_percentile": None,
+        **{f"{name}_digest": run.inputs.get(name, "") for name in CODE_INPUTS},
     }
     intended = any(entry.origin == "intended" for entry in run.latencies)
     origin = "intended" if intended else "sent"
@@ -171,9 +174,16 @@ def _of_run(result_set: ResultSet, run: RunResult, parameters: list[str]) -> Ite
             | {"latency_from": origin}
             | totals
             | {"supported_percentile": _supported_percentile(histogram.get_total_count())}
+            | _impact(run, entry.region)
         )
     if not visible:
-        yield head | {"region": "", "kind": ""} | dict.fromkeys(METRICS) | {"latency_from": ""} | totals
+        empty = {"region": "", "kind": ""} | dict.fromkeys(METRICS) | {"latency_from": ""}
+        yield head | empty | totals | _impact(run, "")
+
+
+def _impact(run: RunResult, region: str) -> Row:
+    impact = next((impact for impact in run.impacts if impact.region == region), None)
+    return {f"fault_{name}": getattr(impact, name, None) for name in ("share", "longest_wait_ms", "disrupted_s")}
 
 
 def _supported_percentile(samples: float) -> float | None:

@@ -8,7 +8,16 @@ from typing import Any
 from jinja2 import Environment, PackageLoader, StrictUndefined
 from markupsafe import Markup
 
-from bench.report.formatting import interval, latency_note, number, percentiles_text, ratio_text, share_text
+from bench.report.formatting import (
+    duration_text,
+    interval,
+    latency_note,
+    number,
+    percent_text,
+    percentiles_text,
+    ratio_text,
+    share_text,
+)
 from replica.output import printable_lines
 
 
@@ -23,6 +32,8 @@ def environment() -> Environment:
         lstrip_blocks=True,
     )
     env.filters.update(
+        duration=duration_text,
+        percent=percent_text,
         interval=interval,
         latency_note=latency_note,
         percentiles=percentiles_text,

@@ -10,6 +10,7 @@ from rich.table import Table
 from rich.text import Text
 
 from bench.output import literal_text
+from bench.report.brief import print_headlines
 from bench.report.compare import Comparison
 from bench.report.convergence import Convergence, convergence_rows
 from bench.report.formatting import (
@@ -24,6 +25,7 @@ from bench.report.formatting import (
     share_text,
     verdict_short,
 )
+from bench.report.impacts import impact_rows
 from bench.report.latency_tables import LatencyRow, call_rows, column_titles, region_rows
 from bench.report.model_error import model_errors, print_model_errors
 from bench.report.views import ExperimentView, Mark, PointView, Predictor, deviations_of, experiments_of
@@ -48,29 +50,27 @@ def table(view: ExperimentView) -> Table:
     if view.axis:
         grid.add_column(literal_text(view.axis_title), justify="right")
     grid.add_column("target")
-    grid.add_column("operations/s", justify="right", no_wrap=True)
+    ratios = view.compared_by if several else []
+    for name, metric in (("operations/s", "throughput"), ("mean ms", "mean latency")):
+        grid.add_column(name, justify="right", no_wrap=True)
+        if metric in ratios:
+            grid.add_column(literal_text(f"{metric} vs {view.baseline}"), justify="right")
     grid.add_column("p50 ms", justify="right", no_wrap=True)
     grid.add_column("p99 ms", justify="right", no_wrap=True)
-    if several:
-        grid.add_column(literal_text(f"{view.ranked_by} vs {view.baseline}"), justify="right")
     slow = view.has_slow_paths
     if slow:
         grid.add_column("slow paths", justify="right", no_wrap=True)
     grid.add_column("verdict", no_wrap=True)
-    if any(point.flags() for point in view.points):
+    flagged = any(point.flags() for point in view.points)
+    if flagged:
         grid.add_column("caveats")
-    flagged = len(grid.columns) > 5 + several + slow + bool(view.axis)
     for value in view.values:
         for label in view.labels:
             point = view.at(label, value)
             if point is None:
                 continue
             cells: list[str | Text] = [literal_text(value)] if view.axis else []
-            cells += [literal_text(label), interval(point.throughput), mean_text(point.p50), mean_text(point.p99)]
-            if several:
-                cells.append(
-                    ratio_text(view.ratio_to_baseline(point, view.ranked_by)) if label != view.baseline else "1"
-                )
+            cells += [literal_text(label), *_figures(view, point, ratios)]
             if slow:
                 cells.append(share_text(point.slow_paths))
             grid.add_row(*cells, _verdict(point), *([literal_text(", ".join(point.flags()))] if flagged else []))
@@ -82,6 +82,16 @@ def table(view: ExperimentView) -> Table:
     grid.caption = f"✓ {passed}; latencies {view.latencies_from}{latency_note(view)}"
     grid.caption_justify = "left"
     return grid
+
+
+def _figures(view: ExperimentView, point: PointView, ratios: Sequence[str]) -> list[str]:
+    """Return a row's throughput and latencies. Each ratio follows the figure that it is the ratio of."""
+    cells = []
+    for metric, text in (("throughput", interval(point.throughput)), ("mean latency", mean_text(point.mean))):
+        cells.append(text)
+        if metric in ratios:
+            cells.append("1" if point.label == view.baseline else ratio_text(view.ratio_to_baseline(point, metric)))
+    return [*cells, mean_text(point.p50), mean_text(point.p99)]
 
 
 def latency_table(view: ExperimentView, rows: Sequence[LatencyRow]) -> Table:
@@ -165,12 +175,14 @@ def print_deviations(runs: Sequence[RunResult], console: Console | None = None) 
 
 
 def print_tables(folder: ResultSet, console: Console | None = None, predictor: Predictor | None = None) -> None:
-    """Print a result set's tables, its missing runs, and the prediction errors of ``predictor``."""
+    """Print a result set's headlines and tables, its missing runs, and the prediction errors of ``predictor``."""
     out = console or _console()
+    views = experiments_of(folder)
+    print_headlines(views, out)
+    for view in views:
+        _print_experiment(view, out)
     if len({run.deployment.label for run in folder.runs}) > 1:
         print_deviations(folder.runs, out)
-    for view in experiments_of(folder):
-        _print_experiment(view, out)
     if predictor is not None:
         result = model_errors([(folder.path.name, folder, predictor)])
         if result.rows:
@@ -197,6 +209,10 @@ def _print_experiment(view: ExperimentView, out: Console) -> None:
     converged = [row for point in view.points for row in convergence_rows(point)]
     if converged:
         out.print(convergence_table(view, converged))
+    for point in view.points:
+        at = f" (at {point.value})" if len(view.values) > 1 else ""
+        for row in impact_rows(point):
+            out.print(literal_text(f"  {row.text}{at}"))
     for run in runs:
         if run.faults:
             out.print(literal_text(f"  {run.deployment.label}: {gap_text(run)}"))

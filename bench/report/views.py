@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 import statistics
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from pathlib import PurePath
 from typing import Final, Literal, Protocol, TypeAlias
 
 import msgspec
@@ -21,10 +22,11 @@ from bench.results import (
     ResultSet,
     RunResult,
     Scalar,
+    Summary,
     estimate,
     points_of,
-    ratio,
 )
+from bench.results.estimates import ratio_of_means
 from bench.results.weighting import mixture, supports, weigh, weighted_latencies
 from bench.workloads.config import WRITING
 
@@ -364,6 +366,8 @@ class ExperimentView(msgspec.Struct, kw_only=True):
     predictions: list[Prediction] = []
     against: str = ""
     """The suite's baseline target, as a label or label prefix."""
+    is_ad_hoc: bool = False
+    """True for the experiment of ``synod bench run``, whose title is derived from its settings."""
 
     @property
     def labels(self) -> list[str]:
@@ -442,13 +446,22 @@ class ExperimentView(msgspec.Struct, kw_only=True):
 
     @property
     def ranked_by(self) -> Literal["throughput", "mean latency"]:
-        """What tables compare. Throughput over regions is mostly the nearest one's, and a mix's users pause.
+        """What decides the experiment. Throughput over regions is mostly the nearest one's, and a mix's users pause.
 
         In an open loop that saturates no target, throughput is only the offered load.
         """
         summaries = [run.summary for run in self.runs if run.usable]
-        keeps_up = bool(summaries) and all(0 < SERVED_SHARE_MIN * each.offered <= each.throughput for each in summaries)
+        keeps_up = bool(summaries) and all(map(_keeps_up, summaries))
         return "mean latency" if self.wide_area or self.calls or keeps_up else "throughput"
+
+    @property
+    def compared_by(self) -> list[str]:
+        """The figures that get a ratio in tables. An open loop beyond saturation needs both.
+
+        Its throughputs are equal at the light loads of the same table, and its latencies measure a growing queue.
+        """
+        open_loops = [run.summary for run in self.runs if run.usable and run.summary.offered]
+        return [self.ranked_by] if all(map(_keeps_up, open_loops)) else ["throughput", "mean latency"]
 
     @property
     def baseline(self) -> str:
@@ -477,6 +490,10 @@ class ExperimentView(msgspec.Struct, kw_only=True):
         )
 
 
+def _keeps_up(summary: Summary) -> bool:
+    return 0 < SERVED_SHARE_MIN * summary.offered <= summary.throughput
+
+
 def leader_mismatch(one: PointView, other: PointView) -> str:
     """Name the leader regions of two points if they differ, else return "".
 
@@ -491,13 +508,19 @@ def leader_mismatch(one: PointView, other: PointView) -> str:
 
 
 def paired_ratio(one: PointView, other: PointView, of: Callable[[RunResult], float]) -> Estimate | None:
-    """Return the ratio ``one`` / ``other`` of a metric, paired by repetition."""
+    """Return the ratio ``one`` / ``other`` of a metric's means, with an interval that is paired by repetition."""
     others = {run.repetition: of(run) for run in other.usable}
     pairs = [(of(run), others[run.repetition]) for run in one.usable if run.repetition in others]
-    result = ratio(pairs)
-    if result is not None and one.simulated and other.simulated and all(map(all_equal, zip(*pairs, strict=True))):
-        return without_interval(result)
-    return result
+    paired = ratio_of_means(pairs)
+    if paired is None:
+        return None
+    # The means that are printed also have the repetitions that only one side completed.
+    quotient = statistics.fmean(map(of, one.usable)) / statistics.fmean(others.values())
+    is_deterministic = one.simulated and other.simulated and all(map(all_equal, zip(*pairs, strict=True)))
+    if paired.low is None or paired.high is None or is_deterministic:
+        return msgspec.structs.replace(paired, mean=quotient, low=None, high=None)
+    shift = quotient / paired.mean
+    return msgspec.structs.replace(paired, mean=quotient, low=shift * paired.low, high=shift * paired.high)
 
 
 def all_equal(values: Sequence[float]) -> bool:
@@ -526,9 +549,11 @@ def experiments_of(folder: ResultSet, predictor: Predictor | None = None) -> lis
             axis = next((run.point.axis for run in runs if run.point.axis), "")
             sweep = known.get("sweep")
             title = sweep.get("title", "") if isinstance(sweep, Mapping) else ""
+            is_ad_hoc = experiment == "run" and not known.get("title")
             view = views[experiment] = ExperimentView(
                 name=experiment,
-                title=str(known.get("title") or experiment),
+                title=_describe_run(runs[0]) if is_ad_hoc else str(known.get("title") or experiment),
+                is_ad_hoc=is_ad_hoc,
                 axis=axis,
                 axis_title=str(title)
                 or ("users" if axis == "load.in_flight" and runs[0].call_shares else axis_title(axis)),
@@ -542,6 +567,16 @@ def experiments_of(folder: ResultSet, predictor: Predictor | None = None) -> lis
         for view in result:
             view.predictions = list(predictor(view))
     return result
+
+
+def _describe_run(run: RunResult) -> str:
+    """Name a run's workload, network and faults."""
+    title = f"Workload {run.workload.get('name') or 'without a name'}"
+    if run.deployment.topology:
+        title += f" on {PurePath(run.deployment.topology).name}"
+    if kinds := list(dict.fromkeys(fault.kind for fault in run.faults if fault.kind != "heal")):
+        title += f", with faults ({', '.join(kinds)})"
+    return title
 
 
 def _experiment_configs(suite: Mapping[str, object]) -> dict[str, Mapping[str, object]]:

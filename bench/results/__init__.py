@@ -16,7 +16,7 @@ operation kind, in the HDR interchange format. They merge without loss across pr
 coordinated omission, and ``sent`` is the actual send time. A closed loop stores only ``sent``.
 
 Confidence intervals are over *repetitions* (`estimate`, Student's t), never over the correlated operations of one run.
-Ratios are formed from consecutive runs within each repetition, and estimated on a log scale (`ratio`).
+The intervals of ratios pair the consecutive runs within each repetition, and are on a log scale.
 """
 
 from bench.results._compat import Folder, read_folder
@@ -56,6 +56,7 @@ from bench.results.records import (
     Durability,
     Failure,
     FaultEvent,
+    FaultImpact,
     Latencies,
     Link,
     Machine,
@@ -111,6 +112,7 @@ __all__ = [
     "Durability",
     "Failure",
     "FaultEvent",
+    "FaultImpact",
     "Latencies",
     "Link",
     "MetadataVerdict",

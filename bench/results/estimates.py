@@ -53,6 +53,23 @@ def ratio(pairs: Sequence[tuple[float, float]], confidence: float = CONFIDENCE) 
     )
 
 
+def ratio_of_means(pairs: Sequence[tuple[float, float]], confidence: float = CONFIDENCE) -> Estimate | None:
+    """Return the mean of the first values over the mean of the second, or None unless both are positive.
+
+    Unlike `ratio`, this is the quotient of the two means that a table prints. Its interval is a t interval on the
+    logarithm, by the delta method, so that noise which meets both runs of a pair cancels.
+    """
+    above, below = math.fsum(one for one, _ in pairs), math.fsum(other for _, other in pairs)
+    if above <= 0 or below <= 0:
+        return None
+    count, quotient = len(pairs), above / below
+    if count < 2:
+        return Estimate(mean=quotient, low=None, high=None, count=count, confidence=confidence)
+    residuals = [count * (one / above - other / below) for one, other in pairs]
+    factor = math.exp(_half_width(residuals, 0.0, confidence))
+    return Estimate(mean=quotient, low=quotient / factor, high=quotient * factor, count=count, confidence=confidence)
+
+
 def t_quantile(confidence: float, degrees_of_freedom: float) -> float:
     """Return the critical value of Student's t distribution for a two-sided interval."""
     from scipy.special import stdtrit  # slow to import, and scipy.stats takes a second more

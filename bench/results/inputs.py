@@ -11,7 +11,8 @@ from bench.results.records import RunResult
 from deploy.topology import Topology, TopologyError, load_topology
 
 INPUTS: Final = ("topology", "workload", "plugin", "faults", "hosts", "costs")
-"""The keys of `RunResult.inputs`."""
+CODE_INPUTS: Final = ("imports", "synod")
+"""Together, the keys of `RunResult.inputs`. Runs of 0.6.0 and earlier have only the former."""
 
 
 def digest(value: object) -> str:

@@ -244,6 +244,40 @@ class FaultEvent(msgspec.Struct, kw_only=True):
         return None if self.pause_s is None else 1e3 * (self.pause_s[1] - self.pause_s[0])
 
 
+class FaultImpact(msgspec.Struct, kw_only=True):
+    """What a run's faults did to the operations of one region's clients.
+
+    It counts every operation that overlaps the measurement interval, also one that ended after it.
+    """
+
+    region: str
+    """The clients' region; empty without a topology."""
+    operations: int
+    delayed: int
+    """Operations that completed, but took more than ``threshold_ms``."""
+    failed: int
+    """Operations that failed, or whose outcome is unknown."""
+    threshold_ms: float
+    """`STALL_MARGIN_MS` more than the region's 99th percentile before the first fault."""
+    longest_wait_ms: float
+    """The longest time that an operation took to complete or to fail, from the first fault on."""
+    disrupted_s: float
+    """The time during which operations were being delayed or were failing."""
+    time_share: float | None = None
+    """In a closed loop, the fraction of the clients' time that went into delayed and failed operations."""
+
+    @property
+    def share(self) -> float:
+        """The fraction of the load that was affected.
+
+        A closed loop sends nothing while it waits, so an outage of any length delays only one operation of each client.
+        There the share of time stands for the operations that independent clients would have sent meanwhile.
+        """
+        if self.time_share is not None:
+            return self.time_share
+        return (self.delayed + self.failed) / max(1, self.operations)
+
+
 class Resources(msgspec.Struct, kw_only=True):
     """One process's resource usage during the measurement interval."""
 
@@ -429,7 +463,9 @@ class RunResult(msgspec.Struct, kw_only=True):
     call_shares: dict[str, float] = {}
     """Each call's declared fraction of a metadata mix; empty for other workloads."""
     inputs: dict[str, str] = {}
-    """Digests of its topology, workload, plug-in source, fault schedule, hosts and simulated costs, if it has them."""
+    """Digests of its topology, workload, code, fault schedule, hosts and simulated costs, if it has them."""
+    impacts: list[FaultImpact] = []
+    """The effect of the faults on each client region; empty without faults, and in runs of 0.6.0 and earlier."""
 
     @property
     def usable(self) -> bool:

@@ -2,21 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from importlib.util import find_spec
-from pathlib import Path
+from collections.abc import Iterable, Mapping
+from typing import Final
 
-from bench.load.plugins import GROUP as TARGETS_GROUP
-from bench.results import RunResult
-from bench.results.inputs import digest, ran_on, topology_digest
+from bench.results import RunResult, Scalar
+from bench.results.inputs import CODE_INPUTS, digest, ran_on, topology_digest
 from bench.runs.planning import Plan
+from bench.runs.source_digests import plugin_digests, synod_digest
 from bench.suites.faults import parse_faults
 from bench.targets import find_target
+from bench.targets.synod import SynodTarget
 from bench.workloads.config import workload_fields
 from deploy.hosts import load_hosts
 from deploy.topology import load_topology
-from replica.consensus import registry
-from replica.plugins import entry_points
+
+_CODE_NAMES: Final = {"imports": "a module that the plugin imports", "synod": "Synod's own code"}
 
 
 def input_digests(plan: Plan) -> dict[str, str]:
@@ -29,17 +29,28 @@ def input_digests(plan: Plan) -> dict[str, str]:
     faults = parse_faults(plan.experiment.faults)
     if faults:
         digests["faults"] = digest([(fault.at_s, fault.text(), fault.for_s) for fault in faults])
-    sources = _source_files(plan.entry.target, TARGETS_GROUP)
-    for protocol in (plan.entry.protocol, *(fault.protocol for fault in faults)):
-        if protocol not in registry.BUILT_IN:
-            sources += _source_files(protocol, registry.GROUP)
-    if sources:
-        digests["plugin"] = digest([path.read_bytes() for path in sources])
+    digests |= plugin_digests(plan.entry.target, [plan.entry.protocol, *(fault.protocol for fault in faults)])
     target = find_target(plan.entry.target)
+    if issubclass(target, SynodTarget):
+        digests["synod"] = synod_digest(
+            simulated=target.simulated, gateway=target.rpc == "etcd", metadata=bool(plan.workload.calls)
+        )
     if target.simulated:
         costs = target(plan.entry, plan.shape).describe().node["costs"]
         digests["costs"] = digest({name: cost for name, cost in costs.items() if name.endswith("_s")})
     return digests
+
+
+def input_digests_by_run(plans: Iterable[Plan]) -> dict[str, dict[str, str]]:
+    """Return `input_digests` by the plan's id. The repetitions of a point share them."""
+    by_point: dict[tuple[str, str, Scalar], dict[str, str]] = {}
+    result = {}
+    for plan in plans:
+        point = (plan.experiment.name, plan.label, plan.point.value)
+        if point not in by_point:
+            by_point[point] = input_digests(plan)
+        result[plan.id] = by_point[point]
+    return result
 
 
 def changed_inputs(run: RunResult, plan: Plan, digests: Mapping[str, str]) -> list[str]:
@@ -47,6 +58,8 @@ def changed_inputs(run: RunResult, plan: Plan, digests: Mapping[str, str]) -> li
     changed = [
         name for name in ("plugin", "hosts", "costs") if run.inputs and run.inputs.get(name) != digests.get(name)
     ]
+    # Runs of 0.6.0 and earlier lack these digests, which is no sign of a change.
+    changed += [name for name in CODE_INPUTS if name in run.inputs and run.inputs[name] != digests.get(name)]
     # These two can be compared for the runs of earlier releases too.
     if plan.shape.topology and not ran_on(run, load_topology(plan.shape.topology)):
         changed.append("topology")
@@ -55,17 +68,6 @@ def changed_inputs(run: RunResult, plan: Plan, digests: Mapping[str, str]) -> li
     return changed
 
 
-def _source_files(name: str, group: str) -> list[Path]:
-    """Return the file of a plug-in, or all Python files of its package; none for a name that is not a plug-in's."""
-    origin = name.rpartition(":")[0]
-    for entry_point in entry_points(group=group).select(name=name):
-        module = find_spec(entry_point.module)
-        if module is not None and module.origin:
-            origin = module.origin
-    path = Path(origin)
-    if not path.is_file():
-        return []
-    is_installed_package = ":" not in name and path.with_name("__init__.py").exists()
-    if is_installed_package or path.name == "__init__.py":
-        return sorted(path.parent.rglob("*.py"))
-    return [path]
+def describe_inputs(names: Iterable[str]) -> str:
+    """Name inputs in a message, such as "the topology and Synod's own code"."""
+    return " and ".join(_CODE_NAMES.get(name, f"the {name}") for name in names)

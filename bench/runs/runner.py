@@ -30,9 +30,10 @@ from bench.results import (
     Manifest,
     RunResult,
 )
+from bench.results.inputs import CODE_INPUTS
 from bench.runs import hosts
 from bench.runs.ceilings import CEILING_S, ceiling_of, measure_ceiling, missing_ceilings, record_null_baseline
-from bench.runs.inputs import changed_inputs, input_digests
+from bench.runs.inputs import changed_inputs, describe_inputs, input_digests, input_digests_by_run
 from bench.runs.planning import Plan, SuitePlan, plan_suite
 from bench.runs.progress import ProgressListener
 from bench.runs.single_run import measure
@@ -59,6 +60,8 @@ ONE_BY_ONE: Final = (
 )
 
 STALLED_STEPS: Final = 2
+
+DIFFERENCES_SHOWN: Final = 3
 
 CALIBRATIONS: Final = "calibrations"
 """Subdirectory of the results that holds the calibration passes."""
@@ -191,7 +194,7 @@ class _SuiteRunner:
         self._stalled: dict[tuple[str, str, int], int] = {}
         self._best: dict[tuple[str, str, int], float] = {}
         self._checked: set[str] = set()
-        self._inputs = {plan.id: input_digests(plan) for plan in self._plans}
+        self._inputs = input_digests_by_run(self._plans)
         self._manifest = self._open_manifest(planned)
 
     def _open_manifest(self, planned: SuitePlan) -> Manifest:
@@ -199,11 +202,12 @@ class _SuiteRunner:
         announced = [plan.announced() for plan in planned.plans]
         if (self._directory / results.MANIFEST).exists():
             manifest = results.read_manifest(self._directory)
-            if _comparable(manifest.suite) != _comparable(configuration):
+            differences = list(_differences(_comparable(manifest.suite), _comparable(configuration), "suite"))
+            if differences:
                 raise SuiteError(
-                    f"{self._directory} holds the results of another suite or of other targets: "
-                    "use another "
-                    f"directory, or the same suite and options to resume"
+                    f"{self._directory} holds the results of another suite or of other targets "
+                    f"({'; '.join(differences[:DIFFERENCES_SHOWN])}): "
+                    "use another directory, or the same suite and options to resume"
                 )
             self._require_same_inputs()
             manifest.planned, manifest.skipped = announced, planned.skipped
@@ -230,7 +234,7 @@ class _SuiteRunner:
             changed = changed_inputs(run, plans[run.id], self._inputs[run.id])
             if changed:
                 raise SuiteError(
-                    f"the {' and the '.join(changed)} changed since {run.id} was stored in {self._directory}. "
+                    f"{describe_inputs(changed)} changed since {run.id} was stored in {self._directory}. "
                     "Nothing was run: use another directory, or undo the change to resume"
                 )
 
@@ -241,8 +245,10 @@ class _SuiteRunner:
         except (TopologyError, HostsError, TargetError, OSError) as error:
             raise SuiteInterrupted(str(error)) from None
         changed = [name for name, value in self._inputs[plan.id].items() if digests.get(name) != value]
+        if find_target(plan.entry.target).simulated:  # it runs the code that this process has loaded already
+            changed = [name for name in changed if name not in CODE_INPUTS]
         if changed:
-            raise SuiteInterrupted(f"the {' and the '.join(changed)} changed during the suite; undo that change")
+            raise SuiteInterrupted(f"{describe_inputs(changed)} changed during the suite; undo that change")
 
     async def run(self, notes: list[str]) -> Manifest:
         self._manifest.notes += [note for note in notes if note not in self._manifest.notes]
@@ -536,6 +542,21 @@ def _comparable(configuration: dict[str, Any]) -> object:
         for e in suite.experiments
     ]
     return msgspec.to_builtins(replace(suite, summary="", experiments=experiments))
+
+
+def _differences(stored: object, wanted: object, path: str) -> Iterator[str]:
+    """Describe each field in which two suites differ."""
+    if isinstance(stored, dict) and isinstance(wanted, dict):
+        for name in stored | wanted:
+            yield from _differences(stored.get(name), wanted.get(name), f"{path}.{name}")
+    elif isinstance(stored, list | tuple) and isinstance(wanted, list | tuple):
+        if len(stored) != len(wanted):
+            yield f"{path} had a length of {len(stored)}, not {len(wanted)}"
+            return
+        for index, (one, other) in enumerate(zip(stored, wanted, strict=True)):
+            yield from _differences(one, other, f"{path}[{index}]")
+    elif stored != wanted:
+        yield f"{path} was {stored!r}, not {wanted!r}"
 
 
 def default_command() -> list[str]:

@@ -19,6 +19,7 @@ from bench.load.history import WHOLE_MAX, Recording
 from bench.load.measurements import Window, longest_pause, merge
 from bench.results import Resources, RunResult, RunVerdict, Stage
 from bench.runs.attribution import Observer
+from bench.runs.fault_impact import measure_impacts
 from bench.runs.faults import Timeline, make_timeline
 from bench.runs.hosts import clock_records
 from bench.runs.networks import Shaper
@@ -244,6 +245,8 @@ def _summarize(plan: Plan, run: RunResult, outputs: list[GeneratorResult], windo
             if fault.kind in RECONFIGURATIONS and until_s > run.measured_s[1]:
                 continue  # its pause comes last, so any earlier one has another cause
             fault.pause_s = longest_pause((each.measured for each in outputs), fault.at_s, until_s)
+    callers = None if open_loop else plan.in_flight_by_generator()
+    run.impacts = measure_impacts(parts, run.faults, run.measured_s, callers)
     for each in outputs:
         for name, count in each.measured.errors.items():
             run.errors[name] = run.errors.get(name, 0) + count

@@ -354,7 +354,8 @@ class SimulatedLoad:
         now = self._world.now
         self.outstanding -= 1
         if outcome != "ok":
-            self._collector.failure(now, answer, unknown=outcome == "unknown")
+            began = started if intended is None else intended
+            self._collector.failure(now, answer, unknown=outcome == "unknown", started=began)
         elif intended is not None:
             self._collector.record_open(planned.kind, intended, started, now)
         else:

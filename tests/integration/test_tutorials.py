@@ -61,8 +61,10 @@ def test_the_operator_survives_a_kill_a_replacement_and_a_restore(run):
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_the_researcher_gets_two_reports_and_finds_a_bug(run, tmp_path):
+def test_the_researcher_gets_three_reports_and_finds_a_bug(run, tmp_path):
     *passing, failing = blocks("researcher.md", "sh")
-    run("sh", "-ec", "".join(passing))
-    assert len(list(tmp_path.glob("results/*/report.html"))) == 2
+    output = " ".join(run("sh", "-ec", "".join(passing)).split())
+    assert len(list(tmp_path.glob("results/*/report.html"))) == 3
+    for shown in blocks("researcher.md", "text"):  # the figures change with the protocols' code, but not the leader
+        assert re.match(r".*?: \w+ (leads|is disrupted least)", " ".join(shown.split()))[0] in output
     run("sh", "-ec", failing, status=1)

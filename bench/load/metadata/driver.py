@@ -111,7 +111,8 @@ class MetadataDriver:
                 user.perform(call)
             except Exception as error:  # noqa: BLE001 - any client error counts as an outcome
                 with self._lock:
-                    collector.failure(time.monotonic(), error, unknown=call in WRITING_CALLS)
+                    began = started if arrivals is None else due
+                    collector.failure(time.monotonic(), error, unknown=call in WRITING_CALLS, started=began)
                 self.stop.wait(PAUSE_AFTER_FAILURE_S)
                 continue
             with self._lock:

@@ -15,8 +15,8 @@ from bench.report import pdf_export
 from bench.report.compare import incomparable
 from bench.report.table_export import rows_of
 from bench.results import FaultEvent, read_results, write_run
-from bench.results.inputs import topology_of
-from bench.runs import runner
+from bench.results.inputs import digest, topology_of
+from bench.runs import runner, source_digests
 from deploy.topology import TopologyError
 from tests.unit.bench import result_fixtures
 from tests.unit.bench.result_fixtures import resources, run_result, write_results
@@ -57,6 +57,44 @@ def test_a_suite_resumes_only_with_the_same_inputs(stored):
         Path(name).write_text(FILES[name])
     Path("pings.csv").write_text("# the same times\n,a,b,c\na,0,20,20\nb,20,0,20\nc,20,20,0\n")
     assert invoke(RUN + "out").exit_code == 0
+
+
+@pytest.mark.parametrize("directory", [".", "library"], ids=["neighbour", "on the module path"])
+def test_an_edited_helper_of_a_plug_in_is_noticed(tmp_path, monkeypatch, directory):
+    monkeypatch.chdir(tmp_path)
+    Path("library").mkdir()
+    name = f"citable_helper_{len(directory)}"
+    files = {"mine.py": f"from {name} import PROTOCOL", f"{directory}/{name}.py": f"from {name}_base import PROTOCOL"}
+    for path, text in (FILES | files | {f"{directory}/{name}_base.py": FILES["mine.py"]}).items():
+        Path(path).write_text(text)
+    monkeypatch.syspath_prepend(tmp_path / "library")
+    assert invoke(RUN + "out").exit_code == 0
+    Path("unrelated.py").write_text("1")
+    assert invoke(RUN + "out").exit_code == 0
+    Path(f"{directory}/{name}_base.py").write_text(FILES["mine.py"] + "# edited")
+    assert "Error: a module that the plugin imports changed since" in invoke(RUN + "out").output
+
+
+def test_an_edited_built_in_protocol_is_noticed_if_the_stored_run_has_that_digest(stored, monkeypatch, tmp_path):
+    monkeypatch.setattr(source_digests, "_ROOT", tmp_path)
+    for name in ("replica/consensus/raft/protocol.py", "bench/report/plots.py"):
+        Path(name).parent.mkdir(parents=True)
+        Path(name).write_text("1")
+    assert invoke(RUN + "copy").exit_code == 0
+    Path("bench/report/plots.py").write_text("22")
+    assert invoke(RUN + "copy").exit_code == 0
+    Path("replica/consensus/raft/protocol.py").write_text("22")
+    assert "Error: Synod's own code changed since" in invoke(RUN + "copy").output
+
+    del stored.inputs["synod"], stored.inputs["imports"]  # as release 0.6.0 stored it
+    assert stored.inputs["plugin"] == digest([FILES["mine.py"].encode()])
+    write_run(Path("out"), stored)
+    assert invoke(RUN + "out").exit_code == 0
+
+
+@pytest.mark.usefixtures("stored")
+def test_a_refusal_to_resume_names_the_option_that_differs():
+    assert "load.seconds was 1.0, not 2.0" in invoke(RUN + "out --seconds 2").output
 
 
 def test_a_change_is_noticed_for_runs_without_digests(stored):

@@ -134,10 +134,10 @@ def test_the_page_shows_every_measurement_once():
 
 CONTROLS = [
     ([99, 100, 101], "passed: 1.00×"),
-    ([80, 100, 125], "**failed**: 1.00×"),
+    ([80, 100, 125], "**failed**: 1.02×"),
     ([114, 115, 116], "**failed**: 1.15×"),
     ([84, 85, 86], "**failed**: 0.85×"),
-    ([100, 0, 0], "**failed**: too few runs"),
+    ([100], "**failed**: too few runs"),
 ]
 
 

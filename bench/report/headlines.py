@@ -1,0 +1,208 @@
+"""The words of a report's first screen: its title, and one sentence for each experiment that says who leads.
+
+The HTML report and the terminal print the same sentences. Each ratio in them is that of two figures in the same
+sentence, and each figure is also in the experiment's tables.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import groupby
+from typing import Final
+
+from bench.report.formatting import duration_text, number, percent_text
+from bench.report.impacts import has_impacts, is_closed_loop
+from bench.report.standings import (
+    AFFECTED_SHARE,
+    LONGEST_WAIT,
+    MEAN_LATENCY,
+    THROUGHPUT,
+    Entry,
+    Metric,
+    Standings,
+    mean_of,
+    rank_points,
+)
+from bench.report.views import LOAD_AXES, ExperimentView, PointView
+from bench.results import Manifest, Scalar
+
+TITLE_TARGETS_MAX: Final = 5
+NAMED_TARGETS_MAX: Final = 3
+"""A sentence gives the figures of this many leaders. Of the other targets it names the best and the worst."""
+
+CLAUSES_MAX: Final = 3
+
+_SIMULATED: Final = ", simulated"
+
+
+def report_title(manifest: Manifest, views: Sequence[ExperimentView]) -> str:
+    """Return a title that names the targets, and the experiment or the suite."""
+    if not views:
+        return manifest.name
+    points = [point for view in views for point in view.points]
+    is_virtual = all(point.simulated for point in points)
+    shared_suffix = _SIMULATED if is_virtual else ""
+    labels = list(dict.fromkeys(point.label.removesuffix(shared_suffix) for point in points))
+    if len(labels) > TITLE_TARGETS_MAX:
+        labels[TITLE_TARGETS_MAX - 1 :] = [f"{len(labels) - TITLE_TARGETS_MAX + 1} others"]
+    subject = views[0].title if len(views) == 1 else f"the suite {manifest.name}"
+    return f"{' vs '.join(labels)}{', in virtual time' if is_virtual else ''}: {subject}"
+
+
+def metric_of(view: ExperimentView) -> Metric:
+    """Return what decides an experiment. A sweep of the load is decided at both its ends."""
+    if has_impacts(view):
+        return AFFECTED_SHARE
+    if any(run.faults and run.faults != run.late_faults for run in view.runs if run.usable):
+        return LONGEST_WAIT
+    return THROUGHPUT if view.ranked_by == "throughput" else MEAN_LATENCY
+
+
+def headline(view: ExperimentView) -> str:
+    """Return the sentence that says who leads by how much, or that it is a tie."""
+    if not any(point.usable for point in view.points):
+        return "No run has measurements."
+    metric = metric_of(view)
+    if len(view.values) == 1:
+        clauses = [("", rank_points(view.points, metric))]
+    elif view.axis in LOAD_AXES and view.numeric and metric in {THROUGHPUT, MEAN_LATENCY}:
+        clauses = _ends_of_load(view)
+    else:
+        clauses = _along_axis(view, metric)
+    wording = _Wording(view)
+    sentence = "; ".join(scope + wording.clause(standings) for scope, standings in clauses)
+    unranked = {label: reason for _, standings in clauses for label, reason in standings.unranked.items()}
+    if unranked:
+        sentence += ". Not ranked: " + "; ".join(f"{wording.name(label)} ({why})" for label, why in unranked.items())
+    # A target's name keeps its case.
+    return (sentence[0].upper() + sentence[1:] if clauses[0][0] else sentence) + "."
+
+
+def _points_at(view: ExperimentView, value: Scalar) -> list[PointView]:
+    return [point for point in view.points if point.value == value]
+
+
+def _scope(view: ExperimentView, value: Scalar) -> str:
+    if view.axis not in LOAD_AXES:
+        return f"at {view.axis_title} = {value}, "
+    if view.axis.endswith("rate"):
+        return f"at {number(float(value))} operations/s, "
+    return f"with {value} {'user' + 's' * (value != 1) if view.calls else 'in flight'}, "
+
+
+def _ends_of_load(view: ExperimentView) -> list[tuple[str, Standings]]:
+    """Compare latency at the lightest load. Then compare each target's highest throughput, if that means anything."""
+    lightest, heaviest = view.values[0], view.values[-1]
+    clauses = [(_scope(view, lightest), rank_points(_points_at(view, lightest), MEAN_LATENCY))]
+    if "throughput" not in view.compared_by:
+        return [*clauses, (_scope(view, heaviest), rank_points(_points_at(view, heaviest), MEAN_LATENCY))]
+    # A violation at any load disqualifies the target, and not only that point.
+    peaks = [
+        max(view.of(label), key=lambda point: (point.mark == "violation", mean_of(point, THROUGHPUT)))
+        for label in view.labels
+    ]
+    scope = "at the highest load measured, " if view.unsaturated == view.labels else "at peak throughput, "
+    if view.unsaturated and view.unsaturated != view.labels:
+        names = _join([_Wording(view).name(label) for label in view.unsaturated])
+        scope = f"at peak throughput (still rising for {names}), "
+    return [*clauses, (scope, rank_points(peaks, THROUGHPUT))]
+
+
+def _along_axis(view: ExperimentView, metric: Metric) -> list[tuple[str, Standings]]:
+    """Return a clause for each stretch of the axis with the same leaders, or else for both its ends."""
+    by_value = {value: rank_points(_points_at(view, value), metric) for value in view.values}
+    stretches = [
+        list(values)
+        for _, values in groupby(by_value, key=lambda value: {entry.point.label for entry in by_value[value].leaders})
+    ]
+    if len(view.labels) == 1 or len(stretches) > CLAUSES_MAX:
+        first, last = view.values[0], view.values[-1]
+        lead_in = "the lead changes several times; " if len(view.labels) > 1 else ""
+        return [(lead_in + _scope(view, first), by_value[first]), (_scope(view, last), by_value[last])]
+    clauses = []
+    for *earlier, value in stretches:
+        scope = _scope(view, value)
+        if earlier:
+            scope = f"{scope.removesuffix(', ')} (and likewise at {_join([str(each) for each in earlier])}), "
+        clauses.append((scope, by_value[value]))
+    return clauses
+
+
+class _Wording:
+    """Puts the standings of one experiment into words."""
+
+    def __init__(self, view: ExperimentView) -> None:
+        self._is_virtual = all(point.simulated for point in view.points)
+        self._is_closed_loop = any(map(is_closed_loop, view.points))
+
+    def name(self, label: str) -> str:
+        """Return a target's label, without the word that all targets share."""
+        return label.removesuffix(_SIMULATED) if self._is_virtual else label
+
+    def clause(self, standings: Standings) -> str:
+        """Say who leads, with the figures."""
+        leaders, others, metric = standings.leaders, standings.others, standings.metric
+        if not leaders:
+            return "nothing can be ranked"
+        best, entries = leaders[0], [*leaders, *others]
+        if len(entries) == 1:
+            return f"{self.name(best.point.label)} had {self._described(best, metric)}"
+        if metric in {THROUGHPUT, MEAN_LATENCY} and any(entry.point.harness_limited for entry in entries[1:]):
+            limited = self._names([entry for entry in entries if entry.point.harness_limited])
+            return f"no leader can be named, because the load generator limited {limited}"
+        if len(leaders) == 1:
+            verb = "leads" if metric in {THROUGHPUT, MEAN_LATENCY} else "is disrupted least,"
+            text = f"{self.name(best.point.label)} {verb} with {self._described(best, metric)}"
+        else:
+            noise = " within the noise of the repetitions" if standings.within_noise else ""
+            rest = [self._figure(entry, metric) for entry in leaders[1:]]
+            figures = _join([self._described(best, metric), *rest])
+            if len(leaders) > NAMED_TARGETS_MAX:
+                figures = f"{self._described(best, metric)} to {rest[-1]}"
+            text = f"{self._names(leaders)} are tied{noise}, with {figures}"
+        if not others:
+            return text
+        named = [self._against(entry, best, metric) for entry in others]
+        if len(named) > 2:
+            return f"{text}, against {named[0]}, the next, and {named[-1]}, the last of {len(entries)}"
+        return f"{text}, against {_join(named)}"
+
+    def _names(self, entries: Sequence[Entry]) -> str:
+        return _join([self.name(entry.point.label) for entry in entries])
+
+    def _against(self, entry: Entry, best: Entry, metric: Metric) -> str:
+        text = self._figure(entry, metric)
+        if metric != AFFECTED_SHARE and best.value and not best.point.harness_limited:
+            text += f" ({entry.value / best.value:.2f}×)"
+        return f"{text} for {self.name(entry.point.label)}"
+
+    def _described(self, entry: Entry, metric: Metric) -> str:
+        """Return a figure with the words that say what it is."""
+        bound = " (client-bound)" if entry.point.harness_limited else ""
+        if metric == THROUGHPUT:
+            return f"{number(entry.value)} operations/s{bound}"
+        if metric == MEAN_LATENCY:
+            return f"a mean latency of {number(entry.value)} ms{bound}"
+        if metric == LONGEST_WAIT:
+            return f"a longest wait of {duration_text(entry.value)}"
+        if not entry.value:
+            return f"no operation delayed or failed {_wait_text(entry.point)}"
+        what = "of client time lost" if self._is_closed_loop else "of operations delayed or failed"
+        return f"{percent_text(entry.value)} {what} {_wait_text(entry.point)}"
+
+    def _figure(self, entry: Entry, metric: Metric) -> str:
+        if metric == THROUGHPUT:
+            return number(entry.value)
+        if metric == MEAN_LATENCY:
+            return f"{number(entry.value)} ms"
+        if metric == LONGEST_WAIT:
+            return duration_text(entry.value)
+        return f"{percent_text(entry.value)} {_wait_text(entry.point)}"
+
+
+def _wait_text(point: PointView) -> str:
+    return f"(longest wait {duration_text(max(map(LONGEST_WAIT.of, point.usable)))})"
+
+
+def _join(words: Sequence[str]) -> str:
+    return " and ".join(filter(None, [", ".join(words[:-1]), words[-1]]))

@@ -1,0 +1,85 @@
+"""The effect of faults on a point's operations, over its repetitions: for all clients together, and by region."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from statistics import fmean
+
+import msgspec
+
+from bench.report.formatting import duration_text, percent_text
+from bench.report.views import ExperimentView, PointView
+from bench.results import FaultImpact, RunResult
+
+
+class ImpactRow(msgspec.Struct, frozen=True, kw_only=True):
+    """One region of one point. The fields are means of `FaultImpact`'s, except that the longest wait is a maximum."""
+
+    point: PointView
+    region: str
+    share: float
+    delayed_share: float
+    failed_share: float
+    threshold_ms: float
+    longest_wait_ms: float
+    disrupted_s: float
+
+    @property
+    def text(self) -> str:
+        """The row as a sentence that begins with the target."""
+        where = f"in {self.region}, " if self.region else ""
+        longest = f"the longest wait was {duration_text(self.longest_wait_ms)}"
+        if not (self.delayed_share or self.failed_share):
+            return f"{self.point.label}: {where}no operation was delayed or failed; {longest}"
+        lost = f", which took {percent_text(self.share)} of the clients' time" if is_closed_loop(self.point) else ""
+        return (
+            f"{self.point.label}: {where}{percent_text(self.delayed_share)} of the operations were delayed and "
+            f"{percent_text(self.failed_share)} failed within {self.disrupted_s:.1f} s{lost}; {longest}"
+        )
+
+
+def has_impacts(view: ExperimentView) -> bool:
+    """Return True if every run with measurements has recorded the impact of its faults."""
+    runs = [run for run in view.runs if run.usable]
+    return bool(runs) and all(run.impacts for run in runs)
+
+
+def is_closed_loop(point: PointView) -> bool:
+    """Return True if the point's `FaultImpact.share` is one of time, and not of operations."""
+    return any(impact.time_share is not None for run in point.usable for impact in run.impacts)
+
+
+def affected_share(run: RunResult) -> float:
+    """Return `FaultImpact.share` over all regions, each weighted by its share of the clients."""
+    weights = [run.client_shares.get(impact.region, 1.0) for impact in run.impacts]
+    return fmean([impact.share for impact in run.impacts], weights)
+
+
+def longest_wait_ms(run: RunResult) -> float:
+    """Return the longest time that a client waited. Runs of 0.6.0 and earlier have only a lower bound for it."""
+    if run.impacts:
+        return max(impact.longest_wait_ms for impact in run.impacts)
+
+    return max(run.summary.max_ms, 1e3 * (run.summary.waiting_s or 0.0))
+
+
+def impact_rows(point: PointView) -> list[ImpactRow]:
+    """Return a row for each client region; none if the impact was not recorded."""
+    by_region: dict[str, list[FaultImpact]] = {}
+    for run in point.usable:
+        for impact in run.impacts:
+            by_region.setdefault(impact.region, []).append(impact)
+    return [_row(point, region, impacts) for region, impacts in by_region.items()]
+
+
+def _row(point: PointView, region: str, impacts: Sequence[FaultImpact]) -> ImpactRow:
+    return ImpactRow(
+        point=point,
+        region=region,
+        share=fmean(impact.share for impact in impacts),
+        delayed_share=fmean(impact.delayed / max(1, impact.operations) for impact in impacts),
+        failed_share=fmean(impact.failed / max(1, impact.operations) for impact in impacts),
+        threshold_ms=fmean(impact.threshold_ms for impact in impacts),
+        longest_wait_ms=max(impact.longest_wait_ms for impact in impacts),
+        disrupted_s=fmean(impact.disrupted_s for impact in impacts),
+    )

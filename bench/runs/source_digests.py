@@ -1,0 +1,114 @@
+"""Digests of the code that a run executes, so that results of different code are never pooled.
+
+``plugin`` covers only a plug-in's own file or package, as in the results of 0.6.0. ``imports`` covers the modules that
+its import statements name, and ``synod`` the parts of Synod that serve and generate the load.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable, Sequence
+from functools import lru_cache
+from hashlib import sha256
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Final
+
+from bench.load.plugins import GROUP as TARGETS_GROUP
+from bench.results.inputs import digest
+from replica.consensus import registry
+from replica.plugin_files import imported_names, neighbours_of, python_files
+from replica.plugins import entry_points
+
+_ROOT: Final = Path(__file__).parents[2]
+
+_OWN_PACKAGES: Final = frozenset({"synod", "replica", "bench", "deploy"})
+
+# Reports, commands and the like are left out: editing them does not change a result.
+_EVERY_RUN: Final = ("replica/consensus", "replica/driver", "replica/kv", "bench/load", "bench/workloads")
+_SIMULATED: Final = ("replica/simulation/environment", "bench/simulated")
+_REAL: Final = tuple(f"replica/{name}" for name in ("client", "node", "peering", "rpc", "storage", "transport"))
+_GATEWAY: Final = ("replica/gateways",)
+_METADATA: Final = ("replica/metadata", "replica/console")
+
+
+def synod_digest(*, simulated: bool, gateway: bool, metadata: bool) -> str:
+    """Return the digest of Synod's code for one kind of run."""
+    directories = [*_EVERY_RUN, *(_SIMULATED if simulated else _REAL)]
+    if gateway:
+        directories += _GATEWAY
+    if metadata:
+        directories += _METADATA
+    return _digest_files(_ROOT / directory for directory in directories)
+
+
+def plugin_digests(target: str, protocols: Iterable[str]) -> dict[str, str]:
+    """Return ``plugin`` and ``imports``; nothing if the target and all protocols are built in."""
+    plugins = [_source_files(target, TARGETS_GROUP)]
+    plugins += [_source_files(name, registry.GROUP) for name in protocols if name not in registry.BUILT_IN]
+    sources = [file for files in plugins for file in files]
+    if not sources:
+        return {}
+    return {"plugin": digest([file.read_bytes() for file in sources]), "imports": _digest_files(_imports_of(sources))}
+
+
+def _source_files(name: str, group: str) -> list[Path]:
+    """Return the file of a plug-in, or all Python files of its package; none for a name that is not a plug-in's."""
+    origin = name.rpartition(":")[0]
+    for entry_point in entry_points(group=group).select(name=name):
+        module = find_spec(entry_point.module)
+        if module is not None and module.origin:
+            origin = module.origin
+    path = Path(origin)
+    if not path.is_file():
+        return []
+    is_installed_package = ":" not in name and path.with_name("__init__.py").exists()
+    if is_installed_package or path.name == "__init__.py":
+        return python_files(path.parent)
+    return [path]
+
+
+def _imports_of(sources: Sequence[Path]) -> list[Path]:
+    """Return the modules and packages that ``sources`` import, directly or not, except Python's and Synod's.
+
+    An installed library counts, but not the libraries that it imports in turn.
+    """
+    found = dict.fromkeys(neighbour for source in sources for neighbour in neighbours_of(source))
+    pending = [*sources, *found]
+    while pending:
+        for name in imported_names(pending.pop()):
+            for location in _locations_of(name):
+                if location not in found and not {"site-packages", "dist-packages"} & set(location.parts):
+                    pending.append(location)
+                found[location] = None
+    return sorted(found, key=lambda location: location.name)
+
+
+def _locations_of(name: str) -> list[Path]:
+    """Return the file or the directories of a top-level module on the module path."""
+    if name in sys.stdlib_module_names or name in _OWN_PACKAGES:
+        return []
+    try:
+        spec = find_spec(name)
+    except ValueError:  # it was created in memory
+        return []
+    if spec is None:
+        return []
+    locations = [Path(location) for location in spec.submodule_search_locations or [spec.origin] if location]
+    return [location for location in locations if location.exists()]
+
+
+def _digest_files(locations: Iterable[Path]) -> str:
+    """Return a digest of the contents, which does not depend on where the files are."""
+    checksums = []
+    for location in locations:
+        for file in python_files(location):
+            if file.is_file():  # an editor's lock file is a dangling link
+                status = file.stat()
+                checksums.append(_checksum(file, (status.st_ino, status.st_size, status.st_ctime_ns)))
+    return digest(checksums)
+
+
+@lru_cache(maxsize=8192)
+def _checksum(file: Path, _version: object) -> str:
+    return sha256(file.read_bytes()).hexdigest()

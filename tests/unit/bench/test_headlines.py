@@ -1,0 +1,250 @@
+"""The first screen of a report answers: it names the leader or a tie, and its ratios are of the figures beside them."""
+
+import html
+import io
+import re
+import shlex
+
+import pytest
+from click.testing import CliRunner
+from rich.console import Console
+
+from bench.cli import bench
+from bench.load.measurements import LatencyCollector, Window
+from bench.report import experiments_of, print_tables, write_report
+from bench.report.brief import print_brief
+from bench.report.headlines import headline, report_title
+from bench.report.table_export import rows_of
+from bench.results import FaultEvent, RunVerdict, Summary, read_results
+from bench.runs.fault_impact import measure_impacts
+from tests.unit.bench.result_fixtures import conflict, failed, run_result, write_results
+
+WINDOW = Window(start=0.0, measured_from=1.0, measured_to=11.0, end=11.0)
+KILL = [FaultEvent(at_s=3.0, kind="kill", until_s=7.0)]
+
+REGION_LOSS = """
+repetitions = 1
+[[targets]]
+target = "simulated"
+protocol = "vpaxos"
+label = "zoned"
+cluster = { options = { f_z = 0 } }
+[[targets]]
+target = "simulated"
+protocol = "multipaxos"
+label = "single"
+[[experiments]]
+name = "loss"
+workload = "uniform"
+cluster = { topology = "wan3" }
+load = { loop = "open", rate = 60.0, seconds = 5.0, warm_up_s = 0.5 }
+faults = [{ at_s = 1.0, kind = "kill", region = "ohio", for_s = 3.0 }]
+"""
+
+
+@pytest.fixture
+def said(tmp_path):
+    def say(runs):
+        [view] = experiments_of(read_results(write_results(tmp_path, runs)))
+        return headline(view).replace("\N{NARROW NO-BREAK SPACE}", "")
+
+    return say
+
+
+def rates(**by_label):
+    return [
+        run_result("x", label, "", repetition, throughput=float(rate))
+        for label, repetitions in by_label.items()
+        for repetition, rate in enumerate(repetitions)
+    ]
+
+
+def open_loop(label, offered, throughput, mean_ms):
+    run = run_result(
+        "x", label, offered, axis="load.rate", throughput=throughput, mean_ms=mean_ms, load={"loop": "open"}
+    )
+    run.summary.offered = offered
+    return run
+
+
+BEYOND_SATURATION = [
+    open_loop("a", 100, 100.0, 16.8),
+    open_loop("b", 100, 100.0, 6.7),
+    open_loop("a", 900, 800.0, 900.0),
+    open_loop("b", 900, 400.0, 3000.0),
+]
+
+
+@pytest.mark.parametrize(
+    ("by_label", "sentence"),
+    [
+        ({"a": [100], "b": [200]}, "b leads with 200 operations/s, against 100 (0.50×) for a."),
+        ({"a": [100], "b": [108]}, "b and a are tied, with 108 operations/s and 100."),
+        ({"a": [100, 110, 120], "b": [108, 119, 130]}, "b leads with 119 operations/s, against 110 (0.92×) for a."),
+        (
+            {"a": [100, 200, 150], "b": [220, 120, 200], "c": [10, 10, 10]},
+            (
+                "b and a are tied within the noise of the repetitions, with 180 operations/s and 150, "
+                "against 10 (0.06×) for c."
+            ),
+        ),
+        (
+            {"a": [100], "b": [200], "c": [300], "d": [400]},
+            "d leads with 400 operations/s, against 300 (0.75×) for c, the next, and 100 (0.25×) for a, the last of 4.",
+        ),
+        ({"a": [100]}, "a had 100 operations/s."),
+    ],
+)
+def test_a_lead_is_claimed_only_beyond_the_noise(said, by_label, sentence):
+    assert said(rates(**by_label)) == sentence
+
+
+@pytest.mark.parametrize(
+    ("fields", "reason"),
+    [
+        ({"verdict": RunVerdict(answer="violation")}, "it violated consistency"),
+        ({"deployment": {"durability": "none"}}, "other durability"),
+        ({"deployment": {"replicas": 1}}, "another number of replicas"),
+        ({"deployment": {"simulated": True}}, "simulated"),
+        ({"verdict": RunVerdict(answer="not applicable")}, "not checked for consistency"),
+        ({"summary": Summary()}, "no measurements"),
+    ],
+)
+def test_a_target_on_other_terms_does_not_lead(said, fields, reason):
+    sentence = said([run_result("x", "odd", throughput=900.0, **fields), *rates(a=[100], b=[200])])
+    assert sentence == f"b leads with 200 operations/s, against 100 (0.50×) for a. Not ranked: odd ({reason})."
+
+
+def test_the_load_generator_decides_no_lead(said):
+    runs = rates(a=[100], b=[200])
+    runs[1].harness_limited = True
+    assert said(runs) == "b leads with 200 operations/s (client-bound), against 100 for a."
+    runs[0].harness_limited = True
+    assert said(runs) == "no leader can be named, because the load generator limited b and a."
+
+
+def test_a_sweep_of_the_load_is_decided_at_both_ends(said):
+    assert said(BEYOND_SATURATION) == (
+        "At 100 operations/s, b leads with a mean latency of 6.7 ms, against 16.8 ms (2.51×) for a; "
+        "at the highest load measured, a leads with 800 operations/s, against 400 (0.50×) for b."
+    )
+
+
+def test_a_change_of_the_lead_along_an_axis_is_named(said):
+    first, second = said(conflict()).split("; ")
+    assert re.match(r"At conflicting operations, % = 25 \(and likewise at 0\), epaxos leads", first)
+    assert re.match(r"at conflicting operations, % = 100 \(and likewise at 50 and 75\), multipaxos leads", second)
+
+
+def test_runs_that_all_failed_have_a_headline(said):
+    assert said([failed()]) == "No run has measurements."
+
+
+@pytest.mark.usefixtures("unrendered_plots")
+@pytest.mark.parametrize(
+    ("runs", "ratios"),
+    [(BEYOND_SATURATION, 4), (rates(a=[100, 900, 500], b=[400, 500]), 1)],
+    ids=["beyond saturation", "noisy and incomplete"],
+)
+def test_every_ratio_is_of_the_figure_on_its_left(tmp_path, runs, ratios):
+    stored = read_results(write_results(tmp_path, runs))
+    print_tables(stored, Console(file=(output := io.StringIO()), width=200))
+    page = write_report(stored).read_text()
+    in_terminal = [line.split("│") for line in output.getvalue().splitlines() if "│" in line]
+    on_page = [
+        re.findall(r"<td.*?>(.*?)</td>", row) for row in re.findall(r"<tr>.*?</tr>", page, re.DOTALL) if "<td" in row
+    ]
+
+    def figure(cell):
+        return float(re.match(r"[\d.]+", cell.strip().replace("\N{NARROW NO-BREAK SPACE}", ""))[0])
+
+    for rows in (in_terminal, on_page):
+        found = [
+            (figure(cell), figure(row[column - 1]) / figure(baseline[column - 1]))
+            for baseline, row in zip(rows[::2], rows[1::2], strict=True)
+            for column, cell in enumerate(row)
+            if "×" in cell
+        ]
+        assert len(found) == ratios
+        assert all(printed == pytest.approx(quotient, abs=0.006) for printed, quotient in found)
+
+
+@pytest.mark.usefixtures("unrendered_plots")
+def test_the_page_and_the_terminal_lead_with_the_same_answer(tmp_path):
+    runs = [run_result("run", name, throughput=rate) for name, rate in (("multipaxos", 200.0), ("epaxos", 100.0))]
+    stored = read_results(write_results(tmp_path, runs))
+    [view] = experiments_of(stored)
+    assert report_title(stored.manifest, [view]) == "multipaxos vs epaxos: Workload uniform"
+    page = html.unescape(write_report(stored).read_text())
+    parts = (
+        "<h1>multipaxos vs",
+        "passed the consistency check",
+        headline(view),
+        "<img",
+        "<details>",
+        "deviate",
+        "<table",
+    )
+    assert sorted(parts, key=page.index) == list(parts)
+    assert "<details open" not in page
+    for show in (print_brief, print_tables):
+        show(stored, Console(file=(output := io.StringIO()), width=200))
+        assert output.getvalue().startswith(f"Workload uniform: {headline(view)}\n")
+
+
+# --------------------------------------------------------------------------------------------------------------- faults
+
+
+@pytest.mark.heavy
+def test_an_outage_of_some_keys_is_not_taken_for_a_short_pause(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "loss.toml").write_text(REGION_LOSS)
+    done = CliRunner().invoke(bench, shlex.split("suite loss.toml --no-report --into out"), catch_exceptions=False)
+    assert "loss: single is disrupted least" in done.output
+    assert re.search(r"zoned: in california, \d\d% of the operations were delayed.* wait was [34]\.\d s", done.output)
+    stored = read_results("out")
+    zoned, single = stored.runs
+    assert zoned.faults[0].pause_ms < single.faults[0].pause_ms, "the pause keeps its meaning"
+    assert all(0.1 < row["fault_share"] < 0.4 for row in rows_of([stored]) if row["target"] == "zoned")
+
+    for run in stored.runs:  # as release 0.6.0 stored them
+        run.impacts = []
+    assert headline(experiments_of(stored)[0]).startswith("single is disrupted least, with a longest wait of")
+
+
+def impact_of(spans, failures=(), callers=None):
+    collector = LatencyCollector(WINDOW, 1.0, open_loop=False)
+    for started, ended in spans:
+        collector.record(0, started, ended)
+    for started, ended in failures:
+        collector.failure(ended, TimeoutError(), unknown=True, started=started)
+    (impact,) = measure_impacts([("", collector.finish())], KILL, (1.0, 11.0), callers)
+    return impact
+
+
+def test_a_delay_is_relative_to_the_latency_before_the_fault():
+    impact = impact_of([(0.0, 0.9), (1.0, 1.4), (3.0, 3.6), (4.0, 5.0), (4.5, 6.0)])
+    assert (impact.operations, impact.delayed, impact.share) == (4, 2, 0.5)
+    assert (impact.threshold_ms, impact.longest_wait_ms, impact.disrupted_s) == pytest.approx((650, 1500, 2), rel=0.01)
+
+
+def test_a_wait_that_outlasts_the_measurement_counts():
+    impact = impact_of([(1.0, 1.01), (3.0, 14.0)], failures=[(4.0, 14.0), (11.5, 14.0)])
+    assert (impact.operations, impact.delayed, impact.failed, impact.longest_wait_ms) == (3, 1, 1, 11_000)
+
+
+def test_immediate_failures_disrupt_for_as_long_as_they_go_on():
+    impact = impact_of([(1.0, 1.01)], failures=[(3 + step / 50, 3 + step / 50) for step in range(201)], callers=[1])
+    assert (impact.disrupted_s, impact.share) == pytest.approx((4, 0.4), rel=0.01)
+
+
+def test_a_closed_loop_is_ranked_by_time_since_any_outage_delays_one_operation():
+    usual = [(1 + step / 100, 1.01 + step / 100) for step in range(200)]
+    brief, long = (impact_of([*usual, (3.0, 3.0 + seconds)], callers=[1]) for seconds in (0.5, 4.0))
+    assert (brief.delayed, long.delayed) == (1, 1)
+    assert (brief.share, long.share) == pytest.approx((0.05, 0.4))
+
+
+def test_a_fault_without_effect_says_so(said):
+    run = run_result("x", "a", faults=KILL, impacts=[impact_of([(1.0, 1.01), (4.0, 4.04)])])
+    assert said([run]) == "a had no operation delayed or failed (longest wait 40 ms)."
