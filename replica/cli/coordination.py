@@ -128,7 +128,8 @@ _lease = click.argument("lease", type=click.IntRange(min=1))
 def lease() -> None:
     """Manage leases. A lease's keys are deleted unless a client keeps renewing it.
 
-    Ids are decimal; etcdctl's are hexadecimal. To attach a key to the lease ID:
+    For one key that expires, use `synod put --ttl`. Ids are decimal; etcdctl's are hexadecimal. To attach a key to
+    the lease ID:
 
     \b
     echo '{"then": [{"do": "put", "key": "workers/a", "value": "up", "lease": ID}]}' | synod txn
@@ -235,9 +236,17 @@ def _show_lease(described: LeaseDescribed, *, as_json: bool) -> None:
     help="How long others wait for a holder that has died.",
 )  # fmt: skip
 @click.option("--wait", "wait_s", type=Duration(), help="Time to wait; 0 tries once.")
+@click.option("--prefix", default="", metavar="PREFIX", help="Keep the lock's keys under PREFIXlocks/NAME/.")
 @connection_options
 def lock(
-    *, name: str, command: tuple[str, ...], ttl_s: float, wait_s: float | None, as_json: bool, **connection: Any
+    *,
+    name: str,
+    command: tuple[str, ...],
+    ttl_s: float,
+    wait_s: float | None,
+    prefix: str,
+    as_json: bool,
+    **connection: Any,
 ) -> None:
     """Hold the lock NAME while COMMAND runs, or without one until interrupted.
 
@@ -259,7 +268,7 @@ def lock(
         exit_on_error(as_json=as_json, special={LeaseLost: LOST}),
         open_store(**connection, drain_s=LOCK_DRAIN_S) as store,
     ):
-        held = store.lock(named, ttl_s=ttl_s)
+        held = store.lock(named, ttl_s=ttl_s, prefix=from_argument(prefix))
         try:
             token = held.acquire(timeout_s=wait_s)
             if command:

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 import click
 
+from replica.cli.arguments import Duration
 from replica.cli.connection import connection_options, open_store
 from replica.cli.exit_status import EXIT_STATUS_HELP, NOT_FOUND, exit_on_error
 
@@ -43,9 +44,17 @@ _revision = click.option(
     help="Take the value from a file.",
 )
 @_if_revision
+@click.option("--ttl", "ttl_s", type=Duration(min_open=True), help="Delete the key after this time, such as 30s.")
 @connection_options
 def put(
-    key: str, value: str | None, path: Path | None, if_revision: int | None, as_json: bool, **connection: Any
+    *,
+    key: str,
+    value: str | None,
+    path: Path | None,
+    if_revision: int | None,
+    ttl_s: float | None,
+    as_json: bool,
+    **connection: Any,
 ) -> None:
     """Set KEY to VALUE.
 
@@ -69,7 +78,7 @@ def put(
         if len(content) > VALUE_BYTES_MAX:
             raise TooLarge(f"a value has at most {VALUE_BYTES_MAX} bytes, and {path or 'standard input'} has more")
         with open_store(**connection) as store:
-            written = store.put(from_argument(key), content, if_revision=if_revision)
+            written = store.put(from_argument(key), content, if_revision=if_revision, ttl_s=ttl_s)
     click.echo(json.dumps(result(written)) if as_json else f"revision {written.revision}")
 
 

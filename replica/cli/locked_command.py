@@ -8,7 +8,6 @@ import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from concurrent.futures import CancelledError
 from contextlib import contextmanager, suppress
 
 import click
@@ -110,6 +109,6 @@ def run_locked(command: Sequence[str], lock: Lock) -> int:
 
 
 def _terminate_when_lost(lock: Lock, process: subprocess.Popen[bytes]) -> None:
-    with suppress(SynodError, CancelledError):  # the command has exited, and the lock is released
+    with suppress(SynodError):  # the command has exited, and the lock is released
         lock.wait_lost()
         process.terminate()

@@ -22,6 +22,7 @@ from replica.client.arguments import (
 )
 from replica.client.auth import AsyncAuth
 from replica.client.coordination.cleanup import Cleanup
+from replica.client.coordination.expiring import put_expiring
 from replica.client.coordination.leases import AsyncLease, LeaseRequest
 from replica.client.coordination.locks import ELECTIONS, LOCKS, TTL_S, AsyncElection, AsyncLock, queue_prefix
 from replica.client.errors import Closed, InvalidArgument, LeaseLost, SynodError, TooLarge, with_outcomes
@@ -35,6 +36,7 @@ from replica.client.session.frames import SlidingDeadline
 from replica.client.session.reads import LOCAL, MONOTONIC
 from replica.client.session.routing import ReadRouter
 from replica.client.status import ReplicaStatus, collect_status
+from replica.client.text_operations import encode_text
 from replica.client.transaction import ATTEMPTS, AsyncTransaction
 from replica.client.transport.discovery import ClusterView
 from replica.client.watches.connection import WatchConnection
@@ -122,6 +124,7 @@ class AsyncStore:
         self._stale: Connection | None = None
         self._router: ReadRouter | None = None
         self._watches: WatchConnection | None = None
+        self._queue_watches: WatchConnection | None = None
         self._removals: Cleanup | None = None
         self._submit: Callable[..., Future[Any]] = self._not_bound
         self._waiter_class: type = Future
@@ -141,6 +144,7 @@ class AsyncStore:
         *,
         if_revision: int | None = None,
         lease: int = 0,
+        ttl_s: float | None = None,
         previous: bool = False,
         timeout_s: float | None = None,
     ) -> Future[Written]:
@@ -149,6 +153,7 @@ class AsyncStore:
         Args:
             if_revision: write only if this is the key's modification revision; 0 means that the key must not exist.
             lease: id of a lease whose end deletes the key.
+            ttl_s: delete the key after this many seconds, through a lease of its own. A later put replaces the TTL.
             previous: include the previous item in the result.
 
         Raises:
@@ -164,7 +169,7 @@ class AsyncStore:
         if len(value) > VALUE_BYTES_MAX:
             raise _bad_value(value)
         operation: Any
-        if if_revision is None and not lease and not previous:
+        if if_revision is None and not lease and not previous and ttl_s is None:
             # Encodes as Put(key, value) without defaults. Saves 6 % of a put's CPU time end to end, with 512 in flight.
             operation = (1, key, value)
         else:
@@ -175,6 +180,10 @@ class AsyncStore:
                 as_optional_int(if_revision, "if_revision"),
                 as_bool(previous, "previous"),
             )
+            if ttl_s is not None:
+                if lease:
+                    raise InvalidArgument("a put takes a lease or ttl_s, not both")
+                return put_expiring(self, operation, ttl_s, timeout_s)
         if asyncio.get_running_loop() is not self._loop:
             self._bind()
         return self._submit(operation, self._timeout_s if timeout_s is None else as_timeout(timeout_s))
@@ -284,6 +293,7 @@ class AsyncStore:
             future = asyncio.get_running_loop().create_future()
             self._connection().submit_lease(operation, timeout_s, future)
             return future
+        operation = encode_text(operation)
         if sliding:
             return self._connection().submit_sliding(operation, timeout_s)
         return self._submit(operation, timeout_s)
@@ -419,6 +429,8 @@ class AsyncStore:
         return future
 
     def _submit_read(self, waiter: Waiter, operation: Any, timeout_s: float, level: int) -> None:
+        if operation.__class__ is not tuple:
+            operation = encode_text(operation)
         main, router, alone = self._main, self._router, _is_large(operation)
         assert main is not None
         assert router is not None
@@ -454,6 +466,8 @@ class AsyncStore:
                 as_callable(getattr(waiter, name, None), f"waiter.{name}")
             self._waiter_class = waiter.__class__
         if operation.__class__ is Put:
+            if operation.key.__class__ is not bytes or operation.value.__class__ is not bytes:
+                operation = encode_text(operation)
             lease = operation.lease
             if lease.__class__ is int and not lease and operation.if_revision is None and operation.previous is False:
                 operation = (1, operation.key, operation.value)  # as in `put`
@@ -463,6 +477,8 @@ class AsyncStore:
         elif operation.__class__ in _LEASE_OPERATIONS:
             self._connection().submit_lease(operation, timeout_s, waiter)
             return
+        else:
+            operation = encode_text(operation)
         self._submit(operation, timeout_s, waiter)
 
     # ------------------------------------------------------------------------------------------------- transactions
@@ -513,8 +529,11 @@ class AsyncStore:
                     for event in batch.events:
                         print(batch.revision, event.key, event.value, event.deleted)
 
-        The watch yields one batch per revision, exactly once and in order, across replica and connection failures. It
-        starts when first awaited. To read and then watch without a gap, pass the read's revision plus one.
+        The watch yields one batch per revision, exactly once and in order, across replica and connection failures.
+
+        It starts when it is entered or first awaited. Without ``revision``, it reports every write that begins after
+        that, and none that was acknowledged before. If no quorum answers within `Options.stall_s`, it starts where its
+        replica is, but after every revision that this store has seen.
 
         Args:
             revision: first revision to report; 0 means the next one.
@@ -596,22 +615,37 @@ class AsyncStore:
         """End the lease with this id and atomically delete its keys. Raises `LeaseUnknown`."""
         return self.execute(RevokeLease(as_int(lease, "lease")), timeout_s=timeout_s)
 
-    def lock(self, name: Text, *, ttl_s: float = TTL_S, lease: AsyncLease | None = None) -> AsyncLock:
+    def lock(
+        self,
+        name: Text,
+        *,
+        ttl_s: float = TTL_S,
+        lease: AsyncLease | None = None,
+        timeout_s: float | None = None,
+        prefix: Text = "",
+    ) -> AsyncLock:
         """Return the distributed lock called ``name`` (no slashes), without acquiring it.
 
             async with store.lock("billing") as lock:
-                await lock.transaction([Put(b"balance", b"7")])   # takes effect only while the lock is held
+                await lock.transaction([Put("balance", "7")])   # takes effect only while the lock is held
                 send_invoice(fencing_token=lock.token)
 
         Args:
             ttl_s: TTL of the lock's lease, which is how long a dead holder blocks the others.
             lease: use this lease instead of granting one.
+            timeout_s: how long the ``with`` block and `AsyncLock.acquire` wait before they raise `NotAcquired`.
+            prefix: keep the lock's keys under ``PREFIXlocks/NAME/``. With ``"app/"``, rights to ``app/`` suffice. Locks
+                with different prefixes do not exclude each other.
         """
-        return AsyncLock(self, queue_prefix(LOCKS, name), ttl_s, lease, b"")
+        lock = AsyncLock(self, queue_prefix(LOCKS, name, prefix), ttl_s, lease, b"")
+        lock._timeout_s = as_optional_timeout(timeout_s)
+        return lock
 
-    def election(self, name: Text, *, ttl_s: float = TTL_S, lease: AsyncLease | None = None) -> AsyncElection:
+    def election(
+        self, name: Text, *, ttl_s: float = TTL_S, lease: AsyncLease | None = None, prefix: Text = ""
+    ) -> AsyncElection:
         """Return the leader election called ``name``, without campaigning. Arguments as for `lock`."""
-        return AsyncElection(self, queue_prefix(ELECTIONS, name), ttl_s, lease, b"")
+        return AsyncElection(self, queue_prefix(ELECTIONS, name, prefix), ttl_s, lease, b"")
 
     # --------------------------------------------------------------------------------------------------- cluster status
 
@@ -664,11 +698,11 @@ class AsyncStore:
             self._unbind()
             return
         connections = [each for each in (self._main, self._stale) if each is not None]
-        router, watching, port = self._router, self._watches, self._port
+        router, watch_connections, port = self._router, (self._watches, self._queue_watches), self._port
         self._unbind()
         if router is not None:
             await router.close()
-        if watching is not None:
+        for watching in filter(None, watch_connections):
             await watching.close()
         await asyncio.gather(*(connection.close(drain_s) for connection in connections))
         if port is not None:
@@ -759,17 +793,28 @@ class AsyncStore:
         if asyncio.get_running_loop() is not self._loop:
             self._bind()
         if self._watches is None:
-            assert self._port is not None
-            options = self.options
-            self._watches = WatchConnection(
-                self._port,
-                cluster=options.cluster,
-                region=options.region,
-                zone=options.zone,
-                stall_s=options.stall_s,
-                view=self._view,
-            )
+            self._watches = self._connect_watches()
         return self._watches
+
+    def _watching_queues(self) -> WatchConnection:
+        """Return the watch connection of locks and elections. Limits apply to a stream, so it is not the user's."""
+        if asyncio.get_running_loop() is not self._loop:
+            self._bind()
+        if self._queue_watches is None:
+            self._queue_watches = self._connect_watches()
+        return self._queue_watches
+
+    def _connect_watches(self) -> WatchConnection:
+        assert self._port is not None
+        options = self.options
+        return WatchConnection(
+            self._port,
+            cluster=options.cluster,
+            region=options.region,
+            zone=options.zone,
+            stall_s=options.stall_s,
+            view=self._view,
+        )
 
     @property
     def loop(self) -> asyncio.AbstractEventLoop | None:
@@ -783,12 +828,14 @@ class AsyncStore:
         """Do nothing; kept for compatibility."""
 
     def _unbind(self) -> None:
-        self._loop = self._port = self._main = self._stale = self._router = self._watches = self._removals = None
+        self._loop = self._port = self._main = self._stale = self._router = self._removals = None
+        self._watches = self._queue_watches = None
 
     def begin_anew(self) -> None:
         """Drop the session and connections without closing them. Called automatically in a forked child."""
         self._submit = self._not_bound
-        GUARD.retain((self._loop, self._port, self._main, self._stale, self._router, self._watches, self._removals))
+        GUARD.retain((self._loop, self._port, self._main, self._stale, self._router, self._removals))
+        GUARD.retain((self._watches, self._queue_watches))
         self._unbind()
         self._random = random.Random()
 

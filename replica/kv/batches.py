@@ -270,9 +270,6 @@ def _unparsable(what: str, error: Exception) -> MalformedOperation:
     # Only msgspec's messages about an exceeded length contain this text.
     if " of length <= " in str(error):
         return OversizedOperation(f"{what} beyond a limit: {error}")
-    if "Expected `bytes" in str(error) and "got `str`" in str(error):
-        advice = 'operations and conditions take bytes, not str, as in Put(b"key", b"value")'
-        return UnparsableOperation(f"{what} cannot be parsed: {advice}. {error}")
     return UnparsableOperation(f"{what} cannot be parsed: {error}")
 
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import operator
 import re
-from typing import Annotated, Final, Literal, TypeAlias
+from typing import Annotated, Final, Literal, TypeAlias, cast
 
 import msgspec
 from msgspec import Meta
@@ -201,6 +201,8 @@ class Compare(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=1):
             return
         if expected is int and hasattr(self.operand, "__index__"):
             msgspec.structs.force_setattr(self, "operand", operator.index(self.operand))
+        elif expected is bytes and isinstance(cast("object", self.operand), str):
+            msgspec.structs.force_setattr(self, "operand", cast("str", self.operand).encode())
         elif not isinstance(self.operand, expected):
             raise ValueError(f"compare of {self.target!r} needs an operand of type {expected.__name__}")
 

@@ -37,7 +37,6 @@ from replica.metadata.tracking.manager import TTL_S
 from replica.metadata.tracking.processes.cells import CELLS
 from replica.metadata.tracking.processes.launch import detect_launch, validate_label
 from replica.metadata.tracking.processes.ranks import RANK_TAG
-from replica.metadata.tracking.processes.shutdown import survive_exit
 from replica.metadata.tracking.processes.uncaught import LAST_STATEMENT
 from replica.metadata.tracking.processes.worker import Participant
 from replica.metadata.tracking.recorder import validate_params
@@ -276,7 +275,6 @@ def _start_on(store: Store, prefix: str, spec: RunSpec) -> SyncRun:
         else:
             CONNECTIONS.release(store)
 
-    store.call(survive_exit)
     run = SyncRun(Metadata(store, prefix=prefix), lambda metadata: Run(metadata.backend, spec), on_end=release)
     run._start()
     LAST_STATEMENT.track()

@@ -77,12 +77,16 @@ class Cleanup:
 
     async def remove(
         self, subject: bytes | int, operation: Any, timeout_s: float, retry_for_s: float = SECONDS_MAX
-    ) -> None:
-        """Send an idempotent write and raise its error. After a transient one, it is retried in the background."""
+    ) -> Any:
+        """Send an idempotent write and return its result, or None if its lease has already ended.
+
+        It raises the write's error. After a transient one, the write is retried in the background.
+        """
         deadline = self._loop.time() + retry_for_s
         try:
-            with suppress(LeaseUnknown):
-                await self._store.execute(operation, timeout_s=timeout_s)
+            return await self._store.execute(operation, timeout_s=timeout_s)
+        except LeaseUnknown:
+            return None
         except TRANSIENT as error:
             if self._loop.time() < deadline:
                 self.start(subject, self._retry(operation, deadline))

@@ -8,14 +8,15 @@
 - No transition awaits, so no interruption leaves one half done.
 - The first transition to LOST or ENDED hands the entry's key and its own lease to `Cleanup`.
 - A lease ends by the clock, without a transition. So HELD means "held if the lease is valid".
+- A HELD entry watches its own key, so it becomes LOST when an operator deletes the key or revokes the lease.
 """
 
 from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Coroutine
-from contextlib import suppress
+from collections.abc import Coroutine, Iterator
+from contextlib import contextmanager, suppress
 from enum import Enum, auto
 from typing import Any, Final, Protocol
 
@@ -29,12 +30,15 @@ from replica.client.errors import (
     LeaseLost,
     MaybeCommitted,
     NotAcquired,
+    PermissionDenied,
     SynodError,
     Unavailable,
 )
 from replica.client.options import Consistency
 from replica.client.ranges import AsyncRange, Text
-from replica.client.watches.watch import AsyncWatch
+from replica.client.transport.background import spawn_background
+from replica.client.watches.connection import WatchConnection, WatchHandle
+from replica.client.watches.engine import WatchOptions
 from replica.kv.operations import (
     Compare,
     Delete,
@@ -50,6 +54,8 @@ REQUEST_MIN_S: Final = 1.0
 
 RETRY_S: Final = 1.0
 """Delay before a holder tries again to watch its key."""
+
+KEY_REMOVED: Final = "its key was deleted, or its lease revoked"
 
 
 class State(Enum):
@@ -90,10 +96,8 @@ class QueueStore(LeaseStore, Protocol):
     def lease(self, ttl_s: float, /, *, timeout_s: float | None) -> LeaseRequest:
         """Grant a lease."""
 
-    def watch(
-        self, prefix: Text | None = None, /, *, key: Text | None = None, revision: int, puts: bool = True
-    ) -> AsyncWatch:
-        """Watch changes from ``revision`` on."""
+    def _watching_queues(self) -> WatchConnection:
+        """Return the watch connection of locks and elections."""
 
 
 class Deadline:
@@ -133,6 +137,11 @@ class QueueEntry:
         self._owns_lease = lease is None
         self._joining: asyncio.Task[None] | None = None
         self._removal: asyncio.Task[None] | None = None
+        self._key_watch: asyncio.Task[None] | None = None
+        self._read_revision = 0
+        """The revision at which the key was last seen in the queue."""
+        self.loss: str | None = None
+        """Why the holder lost its place, once that is known."""
         self._over = asyncio.Event()
         """Set in the states LOST and ENDED."""
         self.ended = asyncio.Event()
@@ -157,7 +166,7 @@ class QueueEntry:
     def problem(self) -> str | None:
         """Return why the entry may not be the holder, or None if it is."""
         if self.state is State.LOST:
-            return f"the {self._what} with token {self.token} is not held any more"
+            return f"the {self._what} with token {self.token} is not held any more: {self.loss}"
         if self.state is not State.HELD or self.lease is None:
             return f"the {self._what} is not held"
         return self.lease.problem()
@@ -177,21 +186,27 @@ class QueueEntry:
             if deadline.ends_with_request:
                 raise NotAcquired(f"the {self._what} was not acquired in time: {error.reason}") from error
             raise
-        except (Exception, asyncio.CancelledError):
+        except (Exception, asyncio.CancelledError) as error:
+            if isinstance(error, PermissionDenied):
+                error.advice = f"get rights to the keys under {self._prefix!r}, or move those with the option `prefix`"
             removal = self.end()
             if removal is not None and self.token:  # the cluster has been answering
                 await asyncio.wait([removal], timeout=self._store.options.stall_s)
             raise
         self._move_to(State.HELD)
+        self._key_watch = spawn_background(asyncio.get_running_loop(), self._watch_own_key(), "synod-holder")
 
     def mark_lost(self) -> None:
         """Record that the holder's key is gone."""
         if self.state is State.HELD:
+            self.loss = self.problem() or KEY_REMOVED
             self._move_to(State.LOST)
             self._start_removal()
 
     def end(self) -> asyncio.Task[None] | None:
         """End the entry in any state. Return the task that removes it; None in a forked child or a closed store."""
+        if self.state is State.HELD:
+            self.loss = self.problem()
         if self.state is not State.ENDED:
             self._move_to(State.ENDED)
             self._start_removal()
@@ -235,6 +250,7 @@ class QueueEntry:
             keys, revision = await self._read_keys(self._prefix, deadline.begin_request())
             if keys.get(self.token) != self.key:
                 raise self._lost(lease.problem() or f"the key of the {self._what} was removed")
+            self._read_revision = revision
             earlier = [token for token in keys if token < self.token]
             if not earlier:
                 return
@@ -248,11 +264,20 @@ class QueueEntry:
         keys = {item.create_revision: item.key for item in await found.all()}
         return keys, found.revision or 0
 
+    @contextmanager
+    def _watch_deletion(self, key: bytes, after: int) -> Iterator[WatchHandle]:
+        watch = self._store._watching_queues().open(WatchOptions(key, key + b"\0", puts=False), after + 1)
+        try:
+            yield watch
+        finally:
+            with suppress(RuntimeError):  # the task is being destroyed, after its loop was closed
+                watch.close()
+
     async def _wait_for_predecessor(self, key: bytes, revision: int, deadline: Deadline) -> None:
-        async with self._store.watch(key=key, revision=revision + 1, puts=False) as watch:
+        with self._watch_deletion(key, revision) as watch:
             try:
                 async with asyncio.timeout(deadline.remaining_s):
-                    await watch.next()
+                    await watch.peek()
             except Compacted:
                 return
             except TimeoutError:
@@ -264,20 +289,25 @@ class QueueEntry:
     async def wait_lost(self, lease: AsyncLease) -> str:
         """Wait until the lease has ended, the key is gone or the entry has ended, and return the reason."""
         if self._pid == os.getpid() and not self._over.is_set():
-            await _race(self._over.wait(), lease.wait_lost(), self._watch_own_key())
+            await _race(self._over.wait(), lease.wait_lost())
         return self.problem() or f"lease {lease.id} was not renewed in time"
 
     async def _watch_own_key(self) -> None:
-        while True:
-            with suppress(SynodError):  # in an outage, the lease decides
-                if self.state is State.HELD:
-                    keys, revision = await self._read_keys(self.key, None)
-                    if self.token in keys:
-                        async with self._store.watch(key=self.key, revision=revision + 1, puts=False) as watch:
-                            await watch.next()
-                    self.mark_lost()
+        """Mark the entry as lost once its key is gone. While the key cannot be watched, it is read every `RETRY_S`."""
+        is_present, revision = True, self._read_revision
+        while is_present:
+            try:
+                with self._watch_deletion(self.key, revision) as watch:
+                    await watch.peek()
+                break
+            except SynodError:
+                if self._store._closed:
                     return
             await asyncio.sleep(RETRY_S)
+            with suppress(SynodError):  # in an outage, the lease decides
+                keys, revision = await self._read_keys(self.key, None)
+                is_present = self.token in keys
+        self.mark_lost()
 
     # ---------------------------------------------------------------------------------------------------------- removal
 
@@ -287,6 +317,8 @@ class QueueEntry:
         self._over.set()
         if self._joining is not None:
             self._joining.cancel()  # a write in flight undoes itself
+        if self._key_watch is not None:
+            self._key_watch.cancel()
         if self.lease is not None:
             self.lease._queues.discard(self._prefix)
             if self._owns_lease:
@@ -300,9 +332,14 @@ class QueueEntry:
             await asyncio.wait([self._joining])
         timeout_s = self._store.options.timeout_s
         if self._owns_lease and self.lease is not None:
-            await cleanup.remove(self.key, RevokeLease(self.lease.id), timeout_s)
+            revoked = await cleanup.remove(self.key, RevokeLease(self.lease.id), timeout_s)
+            was_present = revoked is not None and revoked.count > 0
         elif self.token:
-            await cleanup.remove(self.key, self._deletion(self.token), timeout_s)
+            was_present = (await cleanup.remove(self.key, self._deletion(self.token), timeout_s)).succeeded
+        else:
+            return
+        if not was_present:  # the release can overtake the watch's event
+            self.loss = self.loss or KEY_REMOVED
 
     def _undo_enqueue(self, done: Transacted | None) -> Transaction | Delete | None:
         if done is None:

@@ -69,6 +69,7 @@ class AsyncLease:
         self._pid = os.getpid()
         self._lost: LeaseLost | None = None
         self._revoked = False
+        self._is_renewed = keep_alive
         self._has_chosen_id = False
         """The caller chose the id, so another client may use it once this lease has expired."""
         self._queues: set[bytes] = set()
@@ -148,6 +149,7 @@ class AsyncLease:
 
     def abandon(self) -> None:
         """Stop renewing the lease, so that it expires."""
+        self._is_renewed = False
         self._stop()
 
     async def _renew_loop(self, *, renew: bool) -> None:
@@ -200,8 +202,15 @@ class AsyncLease:
         return self
 
     async def __aexit__(self, *exc_info: object) -> None:
+        self._warn_if_lost()
         with keep_block_error(exc_info):
             await self.revoke()
+
+    def _warn_if_lost(self) -> None:
+        """Warn at the end of a block unless the loss was intended, or the application has a callback for it."""
+        is_unnoticed = self._is_renewed and not self._revoked and self._on_lost is None and self._pid == os.getpid()
+        if is_unnoticed and not self.held:
+            logger.warning("a lease was lost inside its block, and its keys with it: %s", self.problem())
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.id} of {self.ttl_s:g} s{'' if self.held else ', lost'}>"

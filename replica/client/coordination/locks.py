@@ -16,6 +16,7 @@ exists.
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Sequence
 from contextlib import suppress
 from threading import Thread
@@ -36,6 +37,7 @@ from replica.client.errors import (
     NotAcquired,
 )
 from replica.client.ranges import Text, as_bytes
+from replica.client.watches.watch import AsyncWatch
 from replica.kv.operations import (
     Compare,
     Condition,
@@ -46,6 +48,8 @@ from replica.kv.operations import (
     Simple,
     Transacted,
 )
+
+logger = logging.getLogger("replica.client")
 
 LOCKS: Final = b"locks/"
 """Prefix of lock keys: ``locks/NAME/LEASE``."""
@@ -63,6 +67,9 @@ class LockStore(QueueStore, Protocol):
     def value(self, value: Text, /) -> bytes:
         """Convert a value to bytes. Raises `TooLarge`."""
 
+    def watch(self, prefix: Text, /, *, revision: int) -> AsyncWatch:
+        """Watch changes from ``revision`` on."""
+
     def transaction(
         self,
         conditions: Sequence[Condition],
@@ -75,12 +82,12 @@ class LockStore(QueueStore, Protocol):
         """Atomically run ``then`` if all ``conditions`` hold, else ``otherwise``."""
 
 
-def queue_prefix(directory: bytes, name: Text) -> bytes:
+def queue_prefix(directory: bytes, name: Text, prefix: Text = b"") -> bytes:
     """Return the key prefix of a lock's or election's queue. Raises `InvalidArgument`."""
     encoded = as_bytes(name)
     if not encoded or b"/" in encoded:
         raise InvalidArgument(f"a name must be non-empty and contain no slash, not {encoded!r}")
-    return directory + encoded + b"/"
+    return as_bytes(prefix) + directory + encoded + b"/"
 
 
 class Contender:
@@ -177,7 +184,7 @@ class Contender:
 
     @property
     def held(self) -> bool:
-        """True if the lock or leadership is held, according to the local clock."""
+        """True if the lock or leadership is held, according to the local clock and a watch on the holder's key."""
         return self._entry is not None and self._entry.problem() is None
 
     def check(self) -> None:
@@ -227,13 +234,15 @@ class AsyncLock(Contender):
     what = "lock"
     _block_task: asyncio.Task[Any] | None = None
     """The task that is inside ``async with``."""
+    _timeout_s: float | None = None
+    """The default timeout of an acquisition."""
 
     async def acquire(self, *, timeout_s: float | None = None) -> int:
         """Wait for the lock and return its fencing token. Any failure or cancellation leaves the queue.
 
         Args:
-            timeout_s: how long to wait; None waits indefinitely. Each request still gets a second to be answered.
-                0 tries once, with the store's timeout for its requests.
+            timeout_s: how long to wait; by default the lock's own timeout, or indefinitely. Each request still gets a
+                second to be answered. 0 tries once, with the store's timeout for its requests.
 
         Raises:
             NotAcquired: ``timeout_s`` passed, because others held the lock or the cluster did not answer.
@@ -243,7 +252,7 @@ class AsyncLock(Contender):
         is_acquired = self._entry is not None and self._entry.acquired
         if is_acquired and self._block_task not in {None, asyncio.current_task()}:
             raise InvalidArgument("this object already holds or awaits the lock for another task")
-        return await self.enter(timeout_s)
+        return await self.enter(self._timeout_s if timeout_s is None else timeout_s)
 
     async def release(self) -> None:
         """Release the lock. Does not raise if it was lost; call `check` first to find out.
@@ -260,7 +269,20 @@ class AsyncLock(Contender):
     async def __aexit__(self, *exc_info: object) -> None:
         self._block_task = None
         with keep_block_error(exc_info):
+            await self._leave_block()
+
+    async def _leave_block(self) -> None:
+        """Release the lock, and warn if the block has not held it throughout."""
+        entry = self._entry
+        was_acquired = entry is not None and entry.acquired
+        try:
             await self.release()
+        finally:
+            if entry is not None and was_acquired and entry.loss is not None:
+                name = self._prefix.decode(errors="backslashreplace")
+                logger.warning(
+                    "the lock %r was lost inside its block, so others may have held it: %s", name, entry.loss
+                )
 
 
 class AsyncElection(Contender):

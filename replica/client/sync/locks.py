@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import Generic, Self, TypeVar
 
+from replica.client.arguments import as_optional_timeout
 from replica.client.coordination.entry import QueueEntry
 from replica.client.coordination.leases import AsyncLease, keep_block_error
 from replica.client.coordination.locks import AsyncElection, AsyncLock
 from replica.client.errors import InvalidArgument, LeaseLost
 from replica.client.ranges import Text
+from replica.client.sync.callbacks import LossCallback
 from replica.client.sync.runner import LoopThread, SyncStore
 from replica.kv.operations import Condition, KeyValue, Simple, Transacted
 
@@ -20,9 +22,10 @@ P = TypeVar("P", AsyncLock, AsyncElection)
 class Lease:
     """A lease held by this process, created by `Store.lease`. As a context manager it is revoked on exit."""
 
-    def __init__(self, store: SyncStore, lease: AsyncLease) -> None:
+    def __init__(self, store: SyncStore, lease: AsyncLease, on_lost: LossCallback | None = None) -> None:
         self._runner = store._runner
         self._lease = lease
+        self._on_lost = on_lost
 
     @property
     def id(self) -> int:
@@ -45,12 +48,22 @@ class Lease:
 
     def wait_lost(self, *, timeout_s: float | None = None) -> LeaseLost:
         """Wait until the lease is lost or revoked, and return the reason. Raises `TimeoutError`."""
-        return self._runner.wait(self._lease.wait_lost, timeout_s)
+        loss = self._runner.wait(self._lease.wait_lost, timeout_s)
+        self._await_callback(timeout_s)
+        return loss
+
+    def _await_callback(self, timeout_s: float | None) -> None:
+        if self._on_lost is not None:
+            self._on_lost.join(as_optional_timeout(timeout_s))
 
     def keep_alive(self, *, timeout_s: float | None = None) -> None:
         """Renew the lease now. Raises `LeaseLost` if it has ended."""
         self._lease.check()
-        self._runner.call(lambda _store: self._lease.keep_alive(timeout_s=timeout_s))
+        try:
+            self._runner.call(lambda _store: self._lease.keep_alive(timeout_s=timeout_s))
+        except LeaseLost:
+            self._await_callback(timeout_s)
+            raise
 
     def revoke(self, *, timeout_s: float | None = None) -> None:
         """End the lease and delete its keys. Succeeds if it has already ended."""
@@ -60,6 +73,7 @@ class Lease:
         return self
 
     def __exit__(self, *exc_info: object) -> None:
+        self._lease._warn_if_lost()
         with keep_block_error(exc_info):
             self.revoke()
 
@@ -70,9 +84,20 @@ class Lease:
 class _Contender(Generic[P]):
     """Base class of `Lock` and `Election`."""
 
-    def __init__(self, store: SyncStore, name: Text, ttl_s: float, lease: Lease | None) -> None:
+    def __init__(
+        self,
+        store: SyncStore,
+        name: Text,
+        ttl_s: float,
+        lease: Lease | None,
+        *,
+        prefix: Text = "",
+        timeout_s: float | None = None,
+    ) -> None:
         self._runner = store._runner
         self._name = name
+        self._prefix = prefix
+        self._timeout_s = as_optional_timeout(timeout_s)
         self._ttl_s = ttl_s
         if lease is not None and not isinstance(lease, Lease):
             raise InvalidArgument(f"lease must be one that this store granted, not a {type(lease).__name__}")
@@ -112,7 +137,7 @@ class _Contender(Generic[P]):
 
     @property
     def held(self) -> bool:
-        """True if the lock or leadership is held, according to the local clock."""
+        """True if the lock or leadership is held, according to the local clock and a watch on the holder's key."""
         return self._current().held
 
     def check(self) -> None:
@@ -135,10 +160,10 @@ class _Contender(Generic[P]):
         contender = self._current()
         return self._runner.call(lambda _store: contender.transaction(then, conditions, timeout_s=timeout_s))
 
-    def _leave(self) -> None:
+    def _leave(self, leave: Callable[[P], Awaitable[None]]) -> None:
         thread = self._runner.thread
         if thread is not None and thread in self._contenders:
-            thread.call(self._contenders[thread].leave)
+            thread.call(lambda: leave(self._contenders[thread]))
 
 
 class Lock(_Contender[AsyncLock]):
@@ -149,15 +174,15 @@ class Lock(_Contender[AsyncLock]):
     """
 
     def _make(self, thread: LoopThread, lease: AsyncLease | None) -> AsyncLock:
-        return thread.store.lock(self._name, ttl_s=self._ttl_s, lease=lease)
+        return thread.store.lock(self._name, ttl_s=self._ttl_s, lease=lease, prefix=self._prefix)
 
     def acquire(self, *, timeout_s: float | None = None) -> int:
         """Wait for the lock and return its fencing token. Raises `NotAcquired` after ``timeout_s``."""
-        return self._enter(b"", timeout_s, threading.current_thread())
+        return self._enter(b"", self._timeout_s if timeout_s is None else timeout_s, threading.current_thread())
 
     def release(self) -> None:
         """Release the lock. Does not raise if it was lost; call `check` first to find out."""
-        self._leave()
+        self._leave(AsyncLock.release)
 
     def __enter__(self) -> Self:
         self.acquire()
@@ -165,14 +190,14 @@ class Lock(_Contender[AsyncLock]):
 
     def __exit__(self, *exc_info: object) -> None:
         with keep_block_error(exc_info):
-            self.release()
+            self._leave(AsyncLock._leave_block)
 
 
 class Election(_Contender[AsyncElection]):
     """A leader election, created by `Store.election`. See `AsyncElection`."""
 
     def _make(self, thread: LoopThread, lease: AsyncLease | None) -> AsyncElection:
-        return thread.store.election(self._name, ttl_s=self._ttl_s, lease=lease)
+        return thread.store.election(self._name, ttl_s=self._ttl_s, lease=lease, prefix=self._prefix)
 
     def campaign(self, value: Text = b"", *, timeout_s: float | None = None) -> int:
         """Wait until this candidate leads with ``value``; return its fencing token. Raises `NotAcquired` on timeout."""
@@ -185,7 +210,7 @@ class Election(_Contender[AsyncElection]):
 
     def resign(self) -> None:
         """Give up the leadership or the candidacy."""
-        self._leave()
+        self._leave(AsyncElection.resign)
 
     def leader(self) -> KeyValue | None:
         """Return the leader's key and value, or None. See `AsyncElection.leader`."""

@@ -9,46 +9,31 @@ from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import CancelledError
 from concurrent.futures import Future as ThreadFuture
 from contextlib import suppress
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from replica.client.arguments import as_optional_timeout
-from replica.client.errors import Closed, InvalidArgument
+from replica.client.errors import Closed, InvalidArgument, SynodError
 from replica.client.forking import GUARD
 from replica.client.options import Options
 from replica.client.port import PortFactory
 from replica.client.store import AsyncStore
+from replica.client.sync.event_loop import JOIN_TIMEOUT_S, BackgroundLoop
+from replica.client.sync.interpreter_exit import ExitHook
 
 R = TypeVar("R")
 
-JOIN_TIMEOUT_S: Final = 10.0
-"""How long `close` waits for the thread after stopping its event loop."""
-
-
-async def _cancel_other_tasks() -> None:
-    """End the loop's tasks. The calls queued before this one run first, and raise `Closed` or deliver their results."""
-    tasks = asyncio.all_tasks() - {asyncio.current_task()}
-    for task in tasks:
-        task.cancel()
-    await asyncio.gather(*tasks, return_exceptions=True)
-
 
 class LoopThread:
-    """An event loop in a daemon thread, with the store that runs on it."""
+    """A store, and the calls that other threads make to it on its background event loop."""
 
     def __init__(self, url: str, options: Options, opener: PortFactory) -> None:
         self.store = AsyncStore(url, options, opener=opener)
-        self.loop = asyncio.new_event_loop()
+        self._background = BackgroundLoop.acquire()
+        self.loop, self.thread = self._background.loop, self._background.thread
+        self._calls: set[ThreadFuture[Any]] = set()
         self._stopping = False
-        self.thread = threading.Thread(target=self._run, name="synod-client", daemon=True)
-        self.thread.start()
-
-    def _run(self) -> None:
-        asyncio.set_event_loop(self.loop)
-        try:
-            self.loop.run_forever()
-            self.loop.run_until_complete(_cancel_other_tasks())
-        finally:
-            self.loop.close()
+        self.exiting = False
+        """True if the store is closed because the interpreter exits."""
 
     def call(self, start: Callable[[], Awaitable[R]]) -> R:
         """Run ``start`` on the loop and wait for its result. An interrupt of the wait cancels the call."""
@@ -58,12 +43,23 @@ class LoopThread:
         async def run() -> R:
             return await start()
 
-        future = self._submit(run())
         try:
+            return self._wait(self._submit(run()))
+        except (SynodError, CancelledError) as error:
+            end_thread_at_exit(exiting=self.exiting)
+            if self._stopping and isinstance(error, CancelledError):
+                raise Closed("the store was closed") from None
+            raise
+
+    def _wait(self, future: ThreadFuture[R]) -> R:
+        try:
+            self._calls.add(future)
             return future.result()
         except BaseException:
             future.cancel()
             raise
+        finally:
+            self._calls.discard(future)
 
     def _submit(self, coroutine: Coroutine[Any, Any, R]) -> ThreadFuture[R]:
         """Schedule ``coroutine``, or raise `Closed`. It takes no lock, which a signal handler could wait for."""
@@ -83,22 +79,34 @@ class LoopThread:
         return future.done() and not future.cancelled()
 
     def stop(self) -> None:
-        """Close the store and end the thread. May be called more than once."""
-        if self.loop.is_closed() or not self.thread.is_alive():
+        """Close the store and end its calls. May be called more than once."""
+        if self._stopping or not self.thread.is_alive():
             return
         if threading.current_thread() is self.thread:
             # Garbage-collected on its own thread, which cannot wait for the session to close.
-            self._stop_loop()
+            self._release_loop()
             return
-        try:
-            self.call(self.store.close)
-        finally:
-            self._stop_loop()
-            self.thread.join(JOIN_TIMEOUT_S)
 
-    def _stop_loop(self) -> None:
+        async def close() -> None:
+            await self.store.close()
+
+        try:
+            self._wait(self._submit(close()))
+        finally:
+            self._release_loop()
+            self._background.join()
+            for waiting in list(self._calls):  # on a loop that other stores keep running
+                waiting.cancel()
+
+    def _release_loop(self) -> None:
         self._stopping = True
-        self.loop.call_soon_threadsafe(self.loop.stop)
+        self._background.release()
+
+
+def end_thread_at_exit(*, exiting: bool) -> None:
+    """End a daemon thread whose store was closed at exit. Any other exception would print a traceback."""
+    if exiting and threading.current_thread() is not threading.main_thread():
+        raise SystemExit
 
 
 class StoreRunner:
@@ -108,6 +116,7 @@ class StoreRunner:
         self._arguments = url, options, opener
         self.thread: LoopThread | None = None
         self.closed = False
+        self._exiting = False
         self._finalizer: weakref.finalize[[], Any] | None = None
         self._lock = threading.Lock()
         GUARD.register(self.reset_after_fork)
@@ -119,11 +128,13 @@ class StoreRunner:
             return thread
         with self._lock:
             if self.closed:
+                end_thread_at_exit(exiting=self._exiting)
                 raise Closed("the store is closed")
             if self.thread is None:
                 self.thread = LoopThread(*self._arguments)
-                # Runs on garbage collection, or at the latest when the interpreter exits.
                 self._finalizer = weakref.finalize(self, self.thread.stop)
+                self._finalizer.atexit = False
+                ExitHook.register(self)
             return self.thread
 
     def call(self, start: Callable[[AsyncStore], Awaitable[R]]) -> R:
@@ -153,12 +164,10 @@ class StoreRunner:
 
         try:
             return thread.call(run)
-        except BaseException as error:
+        except BaseException:
             interrupted = True
             with suppress(RuntimeError):  # the loop is closed
                 thread.loop.call_soon_threadsafe(abandon)
-            if self.closed and isinstance(error, CancelledError):
-                raise Closed("the store was closed") from None
             raise
 
     def wait(self, start: Callable[[], Awaitable[R]], timeout_s: float | None) -> R:
@@ -180,9 +189,17 @@ class StoreRunner:
         """Close the store and stop the thread."""
         with self._lock:
             self.closed = True
-            finalizer, self._finalizer, self.thread = self._finalizer, None, None
-        if finalizer is not None:
-            finalizer()
+            thread, finalizer, self._finalizer, self.thread = self.thread, self._finalizer, None, None
+        if thread is not None and finalizer is not None:
+            finalizer.detach()  # calling it would do nothing once the exit handler of `weakref` has run
+            thread.stop()
+
+    def close_at_exit(self) -> None:
+        """Close the store, and quietly end the daemon threads that still use it."""
+        self._exiting = True
+        if (thread := self.thread) is not None:
+            thread.exiting = True
+        self.close()
 
     def reset_after_fork(self) -> None:
         """Drop the parent's thread and session without closing them."""

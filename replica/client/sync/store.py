@@ -17,6 +17,7 @@ from replica.client.port import PortFactory, open_port
 from replica.client.ranges import Text
 from replica.client.store import AsyncStore, _rebuild
 from replica.client.sync.auth import Auth
+from replica.client.sync.callbacks import LossCallback
 from replica.client.sync.locks import Election, Lease, Lock
 from replica.client.sync.ranges import RangeIterator
 from replica.client.sync.runner import StoreRunner
@@ -49,7 +50,7 @@ class Store:
     already running, as in a notebook.
 
     After a fork the child opens a new session. Pickling keeps the URL and the options. The store is closed by `close`,
-    by leaving a ``with`` block, on garbage collection, or at interpreter exit.
+    by leaving a ``with`` block, on garbage collection, or at interpreter exit, after all ``atexit`` handlers.
     """
 
     def __init__(self, url: str, options: Options, *, opener: PortFactory = open_port) -> None:
@@ -166,7 +167,11 @@ class Store:
         previous: bool = False,
         progress: bool = False,
     ) -> Watch:
-        """Watch keys: ``for batch in store.watch("jobs/")``. See `AsyncStore.watch`."""
+        """Watch keys: ``for batch in store.watch("jobs/")``. See `AsyncStore.watch`.
+
+        Without ``revision``, the watch starts in this call, which waits at most `Options.stall_s` for a quorum. Errors
+        of the cluster are raised by the iteration.
+        """
         arguments: dict[str, Any] = {
             "prefix": prefix,
             "key": key,
@@ -189,27 +194,36 @@ class Store:
         on_lost: Callable[[LeaseLost], object] | None = None,
         timeout_s: float | None = None,
     ) -> Lease:
-        """Grant a lease. ``on_lost`` is called on the store's background thread. See `AsyncStore.lease`."""
+        """Grant a lease. ``on_lost`` runs on a thread of its own, and may call the store. See `AsyncStore.lease`."""
+        callback = None if on_lost is None else LossCallback(on_lost)
         granted = self._runner.call_or_undo(
-            lambda store: store.lease(ttl_s, lease=lease, keep_alive=keep_alive, on_lost=on_lost, timeout_s=timeout_s),
+            lambda store: store.lease(ttl_s, lease=lease, keep_alive=keep_alive, on_lost=callback, timeout_s=timeout_s),
             lambda granted: granted._start_revocation(),
         )
-        return Lease(self, granted)
+        return Lease(self, granted, callback)
 
     leases = blocking(AsyncStore.leases)
     describe_lease = blocking(AsyncStore.describe_lease)
     renew_lease = blocking(AsyncStore.renew_lease)
     revoke_lease = blocking(AsyncStore.revoke_lease)
 
-    def lock(self, name: Text, *, ttl_s: float = TTL_S, lease: Lease | None = None) -> Lock:
+    def lock(
+        self,
+        name: Text,
+        *,
+        ttl_s: float = TTL_S,
+        lease: Lease | None = None,
+        timeout_s: float | None = None,
+        prefix: Text = "",
+    ) -> Lock:
         """Return a distributed lock: ``with store.lock("billing") as lock``. See `AsyncStore.lock`."""
-        queue_prefix(LOCKS, name)  # validate the arguments now
-        return Lock(self, name, ttl_s, lease)
+        queue_prefix(LOCKS, name, prefix)  # validate the arguments now
+        return Lock(self, name, ttl_s, lease, prefix=prefix, timeout_s=timeout_s)
 
-    def election(self, name: Text, *, ttl_s: float = TTL_S, lease: Lease | None = None) -> Election:
+    def election(self, name: Text, *, ttl_s: float = TTL_S, lease: Lease | None = None, prefix: Text = "") -> Election:
         """Return a leader election. See `AsyncStore.election`."""
-        queue_prefix(ELECTIONS, name)
-        return Election(self, name, ttl_s, lease)
+        queue_prefix(ELECTIONS, name, prefix)
+        return Election(self, name, ttl_s, lease, prefix=prefix)
 
     # --------------------------------------------------------------------------------------------- status and lifecycle
 

@@ -18,6 +18,8 @@ class Watch:
     def __init__(self, store: SyncStore, arguments: dict[str, Any]) -> None:
         self._runner = store._runner
         self._watch = self._runner.start().store.watch(**arguments)
+        if not self._watch.revision:
+            self._runner.wait(self._watch._fix_start, None)
 
     @property
     def revision(self) -> int:
@@ -30,7 +32,7 @@ class Watch:
         return self._watch.connected
 
     def begin(self) -> int:
-        """Start the watch and return its `revision`. See `AsyncWatch.begin`."""
+        """Wait until a replica serves the watch, and return its `revision`. See `AsyncWatch.begin`."""
         return self._runner.wait(self._for_this_process().begin, None)
 
     def next(self, *, timeout_s: float | None = None) -> WatchBatch:

@@ -24,7 +24,7 @@ from replica.client.transport.failover import LeaderProbe
 from replica.client.transport.interface import ClientStream, Port, StreamLost
 from replica.client.transport.reconnect import Reconnect, reconnect_after
 from replica.client.watches.engine import WatchEngine, WatchOptions, WatchState
-from replica.kv.operations import WatchBatch
+from replica.kv.operations import AnyResult, WatchBatch
 from replica.wire.typed import ClientFrame
 
 logger = logging.getLogger("replica.client")
@@ -70,6 +70,7 @@ class WatchConnection:
     def open(self, options: WatchOptions, revision: int) -> WatchHandle:
         """Start a watch. Raises `Overloaded`."""
         handle = WatchHandle(self, self._loop, options, revision)
+        handle.watch.not_before = self._view.revision + 1
         self.wake()
         return handle
 
@@ -234,6 +235,34 @@ class WatchHandle:
         self._loop = loop
         self._changed = asyncio.Event()
         self.watch = connection.engine.open(options, revision, self._changed.set)
+        self._start_read: Future[AnyResult] | None = None
+        """The read that decides where the watch starts, until it has ended."""
+
+    def start_after(self, read: Future[AnyResult]) -> None:
+        """Start at the revision after that of a linearizable read, and deliver nothing until that is known.
+
+        The replica that serves the watch may lag, or be asked late, so its own revision is only the fallback for a
+        read that fails. The watch is requested at once all the same, so that the fallback is ready by then.
+        """
+        self._start_read = read
+        read.add_done_callback(self._on_start_read)
+
+    def _on_start_read(self, read: Future[AnyResult]) -> None:
+        if not read.cancelled() and read.exception() is None and not self.watch.ended:
+            self.connection.engine.restart(self.watch, read.result().revision + 1)
+            self.connection.wake()
+        self._start_read = None
+        self._changed.set()
+
+    @property
+    def position(self) -> int:
+        """The first revision not yet taken; 0 until the start is known. Any thread may read it."""
+        return 0 if self._start_read is not None else self.watch.position
+
+    async def positioned(self) -> None:
+        """Wait until the read that decides the start has ended."""
+        while self._start_read is not None:
+            await self._wait()
 
     @property
     def connected(self) -> bool:
@@ -244,7 +273,7 @@ class WatchHandle:
 
     async def peek(self) -> WatchBatch:
         """Wait for the next batch and leave it in the buffer, or raise the error that ended the watch."""
-        while not self.watch.items:
+        while self._start_read is not None or not self.watch.items:
             self._check()
             await self._wait()
         return self.watch.items[0][0]
@@ -257,8 +286,8 @@ class WatchHandle:
         self.connection.observe(batch.revision)
 
     async def started(self) -> None:
-        """Wait until the watch has a position, or raise the error that ended it."""
-        while not self.watch.next_revision:
+        """Wait until the watch has a position and a replica has served it, or raise the error that ended it."""
+        while self._start_read is not None or not self.watch.accepted:
             self._check()
             await self._wait()
 
@@ -266,7 +295,9 @@ class WatchHandle:
         """End the watch and discard its buffered batches. Its position stays."""
         if not self.watch.ended:
             self.connection.close_watch(self.watch)
-        self.watch.next_revision = self.watch.position
+        self.watch.next_revision = self.position
+        if self._start_read is not None:
+            self._start_read.cancel()
         self.watch.items.clear()
         self._changed.set()
 

@@ -70,12 +70,16 @@ class WatchState:
     """Position and buffer of one watch. ``notify`` is called when it starts, fails or receives a batch."""
 
     __slots__ = ("stream_id", "buffered", "ended", "error", "items", "next_revision", "options", "partial", "paused",
-                 "retry_at", "notify", "interrupted")  # fmt: skip
+                 "retry_at", "notify", "interrupted", "accepted", "not_before")  # fmt: skip
 
     def __init__(self, options: WatchOptions, revision: int, notify: Callable[[], None]) -> None:
         self.options = options
         self.next_revision = revision
         """The first revision not yet received; 0 until the replica has reported the start."""
+        self.not_before = 0
+        """The lowest revision at which a lagging replica may start a watch that has no revision yet."""
+        self.accepted = False
+        """A replica has served the watch."""
         self.notify = notify
         self.items: deque[tuple[WatchBatch, int, int]] = deque()
         """The buffered batches, each with its size and the `position` before it."""
@@ -161,6 +165,13 @@ class WatchEngine:
         watch.interrupted = self._has_lost_stream and not self._welcomed
         self._watches[watch] = None
         return watch
+
+    def restart(self, watch: WatchState, revision: int) -> None:
+        """Discard what a watch has received, and request it again from ``revision``."""
+        self._cancel(watch)
+        watch.next_revision = revision
+        watch.items.clear()
+        watch.buffered, watch.paused = 0, False
 
     def close(self, watch: WatchState) -> None:
         """End a watch."""
@@ -294,8 +305,8 @@ class WatchEngine:
                 self._on_batches(watches, message)
             case "started":
                 for watch in watches:
-                    watch.next_revision = watch.next_revision or message.started
-                    watch.interrupted = False
+                    watch.next_revision = watch.next_revision or max(message.started, watch.not_before)
+                    watch.accepted, watch.interrupted = True, False
                     watch.notify()
             case "progress":
                 for watch in watches:
@@ -348,7 +359,7 @@ class WatchEngine:
             self._fail(watch, _PERMANENT[ended.code](ended.message))
         elif ended.code == Code.SLOW:
             if not watch.next_revision:
-                watch.next_revision = ended.revision
+                watch.next_revision = max(ended.revision, watch.not_before)
         elif ended.code == Code.OVERLOADED:
             watch.retry_at = now + RETRY_S
         else:

@@ -2,23 +2,30 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Iterator
+from contextlib import suppress
 from typing import Protocol, Self
 
-from replica.client.errors import Closed
+from replica.client.errors import Closed, SynodError
+from replica.client.options import Consistency, Options
 from replica.client.watches.connection import WatchConnection, WatchHandle
 from replica.client.watches.engine import WatchOptions
-from replica.kv.operations import WatchBatch, WatchEvent
+from replica.kv.operations import AnyResult, Range, WatchBatch, WatchEvent
 
 
 class WatchStore(Protocol):
     """The store members that watches need."""
 
+    options: Options
     _watches: WatchConnection | None
     """The current watch connection, if any."""
 
     def watching(self) -> WatchConnection:
         """Return the watch connection of the running event loop, creating it if necessary."""
+
+    def read(self, operation: Range, /, *, consistency: Consistency, timeout_s: float) -> asyncio.Future[AnyResult]:
+        """Send a read, and return a future for its result."""
 
 
 class AsyncWatch:
@@ -60,8 +67,15 @@ class AsyncWatch:
 
     async def begin(self) -> int:
         """Start the watch and return its `revision`. Without a start revision, wait until a replica serves it."""
-        await self._current_handle().started()
+        handle = self._current_handle()
+        if not self._start_revision:
+            await handle.started()
         return self.revision
+
+    async def _fix_start(self) -> None:
+        """Decide where the watch starts, within `Options.stall_s`. An error is left for the next call to raise."""
+        with suppress(SynodError):
+            await self._current_handle().positioned()
 
     async def next(self) -> WatchBatch:
         """Wait for the next batch. Raises `Closed`, and the errors listed for `AsyncStore.watch`."""
@@ -125,7 +139,7 @@ class AsyncWatch:
         self.close()
 
     def _buffer_position(self) -> int:
-        return self._start_revision if self._handle is None else self._handle.watch.position
+        return self._start_revision if self._handle is None else self._handle.position
 
     def _live_handle(self) -> WatchHandle | None:
         """Return the handle, unless it belongs to a parent process, an earlier event loop or a closed store."""
@@ -137,5 +151,15 @@ class AsyncWatch:
             raise Closed("the watch was closed")
         connection = self._store.watching()
         if self._handle is None or self._handle.connection is not connection:
-            self._handle = connection.open(self._options, self._buffer_position())
+            position = self._buffer_position()
+            self._handle = connection.open(self._options, position)
+            if not position:
+                self._start_now(self._handle)
         return self._handle
+
+    def _start_now(self, handle: WatchHandle) -> None:
+        # A read of the watched keys needs the same permission, and sees their writes under every method of reading.
+        probe = Range(self._options.first, self._options.last, limit=1, keys_only=True)
+        with suppress(SynodError):  # as if the read had failed later
+            timeout_s = self._store.options.stall_s
+            handle.start_after(self._store.read(probe, consistency="linearizable", timeout_s=timeout_s))

@@ -318,7 +318,7 @@ async def run(scenario, fault, point):
         assert await store.leases() == []
         assert not tasks_of_calls() - tasks
         assert (await trial.port.inner._running()).engine.watches.count == 0
-        assert len(trial.port.inner._streams) <= 2, "the store's session, and the stream that its watches share"
+        assert len(trial.port.inner._streams) <= 3, "the store's session, its watches, and those of its locks"
     return trial.port.struck
 
 

@@ -164,11 +164,6 @@ async def test_candidates_lead_in_order_and_observers_see_each(store):
     await seen.aclose()
 
 
-def test_a_string_in_an_operation_is_refused_with_an_example():
-    with connect("memory:") as store, pytest.raises(InvalidArgument, match=r'Put\(b"key", b"value"\).*no effect'):
-        store.transaction([], [Put("a", "b")])
-
-
 def test_the_synchronous_api_has_leases_locks_and_elections():
     with connect("memory:") as store:
         with store.watch("a/", previous=True) as watch:

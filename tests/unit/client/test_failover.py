@@ -267,9 +267,9 @@ async def test_no_replica_is_asked_under_a_protocol_without_a_leader():
 @in_virtual_time
 async def test_a_watch_leaves_a_silent_replica_and_resumes(current_release, replica, bound_s):
     cluster = Cluster(current_release=current_release, seeds=[f"replica-{replica}"])
-    async with cluster.connect() as store, store.watch("key"):
+    async with cluster.connect() as store, store.watch("key", revision=7):
         await asyncio.sleep(20.1)
-        assert cluster.watched_at == [(replica, 0)]
+        assert cluster.watched_at == [(replica, 7)]
         assert not cluster.queries
         if replica == 1:
             cluster.pause_leader()

@@ -33,7 +33,6 @@ from replica.metadata.tracking.capture.output_capture import OutputCapture
 from replica.metadata.tracking.connections import CONNECTIONS
 from replica.metadata.tracking.processes.failures import end_for, failure_traceback
 from replica.metadata.tracking.processes.independent import resumes_by_id
-from replica.metadata.tracking.processes.shutdown import survive_exit
 from replica.metadata.tracking.processes.signals import SIGTERM, TERMINATION_TIMEOUT_S
 from replica.metadata.tracking.recorder import Recorder, RunConfig
 from replica.metadata.tracking.settings import spool_root
@@ -119,7 +118,6 @@ class Worker:
 
         async def run(store: AsyncStore) -> R:
             if self._flusher is None:
-                await survive_exit(store)
                 header = self.recorder.header
                 self._flusher = Flusher(Backend(store, prefix=header.prefix, actor=header.actor), self.recorder)
             async with asyncio.timeout(timeout_s):

@@ -1,0 +1,97 @@
+"""A blocking store in whole programs: at the interpreter's exit, and under gevent."""
+
+import json
+import subprocess
+import sys
+
+import pytest
+
+import synod
+from tests.support.nodes import shared_nodes
+
+SERVICE = """
+import atexit, sys, threading
+
+def sign_off():
+    store.delete("services/web")
+    lock.release()
+    with synod.connect("memory:") if sys.version_info[:2] != (3, 12) else store as other:  # 3.12 starts no thread now
+        other.put("late", "1")
+    print("signed off")
+
+atexit.register(sign_off)
+import synod
+
+store = synod.connect(sys.argv[1])
+store.put("services/web", "here")
+lock = store.lock("web", ttl_s=3600)
+lock.acquire()
+watch, leaders, lease = store.watch("config/"), store.election("e").observe(), store.lease(3600)
+
+def poll():
+    while True:
+        store.get("a")
+
+for work in (lambda: list(watch), lambda: list(leaders), lease.wait_lost, poll):
+    threading.Thread(target=work, daemon=True).start()
+"""
+
+GREENLETS = """
+from gevent import monkey
+monkey.patch_all()
+import asyncio, sys, gevent, synod
+
+def use(number):
+    with synod.connect(sys.argv[1]) as store, store.lock("greenlets"):
+        store.add("count", 1)
+
+first, second = synod.connect(sys.argv[1]), synod.connect(sys.argv[1])
+watch = first.watch("count")
+gevent.joinall([gevent.spawn(use, number) for number in range(4)], raise_error=True)
+assert [watch.next().events[0].value for _ in range(4)] == [b"1", b"2", b"3", b"4"]
+waiting = gevent.spawn(lambda: gevent.util.wrap_errors(synod.Closed, first.lease(3600).wait_lost)())
+while not first.leases():
+    pass
+first.close()
+assert isinstance(waiting.get(), synod.Closed)
+print(second.get("count").value)
+second.close()
+asyncio.run(asyncio.sleep(0))
+print(synod.connect(sys.argv[1]).delete("count").count)
+"""
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with shared_nodes(tmp_path_factory.mktemp("cluster"), 1) as url:
+        yield url
+
+
+def run(program, url):
+    done = subprocess.run([sys.executable, "-c", program, url], capture_output=True, text=True, check=False)
+    return done.returncode, done.stdout, done.stderr
+
+
+def test_greenlets_use_several_stores(cluster):
+    pytest.importorskip("gevent")
+    assert run(f"import gevent.util\n{GREENLETS}", cluster) == (0, "b'4'\n1\n", "")
+
+
+@pytest.mark.parametrize("kind", ["cluster", "file"])
+def test_exit_handlers_can_use_the_store_and_daemon_threads_end_quietly(kind, cluster, tmp_path):
+    url = cluster if kind == "cluster" else f"file:{tmp_path}"
+    assert run(SERVICE, url) == (0, "signed off\n", "")
+    with synod.connect(url) as store:
+        assert (store.get("services/web"), store.count("locks/web/")) == (None, 0)
+
+
+@pytest.mark.parametrize("has_lost_directory", [False, True])
+def test_a_store_is_closed_at_exit(tmp_path, has_lost_directory):
+    program = f"""
+import sys, synod, tempfile
+directory = tempfile.TemporaryDirectory()
+store = synod.connect("file:" + (directory.name if {has_lost_directory} else sys.argv[1]))
+store.put("a", "1")
+"""
+    assert run(program, str(tmp_path)) == (0, "", "")
+    assert has_lost_directory or json.loads((tmp_path / "state/STATE").read_text())["clean"]
