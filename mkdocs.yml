@@ -57,6 +57,7 @@ nav:
   - How-to:
       - Operate:
           - how-to/cluster.md
+          - how-to/docker.md
           - how-to/helm.md
           - how-to/production.md
           - how-to/members.md

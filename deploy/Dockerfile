@@ -7,10 +7,12 @@
 # instead, in the versions that it holds, and no package index is used. BASE is any image with Python 3.11 or later and
 # pip. Dependencies have layers of their own, which a change to the source keeps.
 ARG BASE=python:3.14-slim-bookworm
+# With certs,etcd the image has only the store, etcd's API and TLS.
+ARG EXTRAS=certs,console,data,etcd,load,oidc,postgresql,s3,traces
 
 # Only the requirements of pyproject.toml, so that other edits to it do not install them again.
 FROM ${BASE} AS requirements
-ARG EXTRAS=certs,console,data,etcd,load,oidc,postgresql,s3,traces
+ARG EXTRAS
 COPY pyproject.toml /
 RUN mkdir /requirements && python3 -c "import sys, tomllib; \
 toml = tomllib.load(open('/pyproject.toml', 'rb')); \
@@ -25,6 +27,7 @@ COPY constraints.txt /requirements/
 # The pattern may match nothing; COPY needs one source that exists.
 COPY LICENSE deploy/wheel[s] /wheels/
 # A dependency without a wheel, such as hdrhistogram on ARM64, is compiled. The compiler stays in this stage.
+# uvloop's wheel is mostly debugging information, which is removed if `strip` is there or can be downloaded.
 RUN if ls /wheels/*.whl >/dev/null 2>&1; then export PIP_NO_INDEX=1 PIP_FIND_LINKS=/wheels; \
     else export PIP_CONSTRAINT=/requirements/constraints.txt PIP_BUILD_CONSTRAINT=/requirements/constraints.txt; fi \
     && python3 -m venv --without-pip /opt/synod \
@@ -35,22 +38,34 @@ RUN if ls /wheels/*.whl >/dev/null 2>&1; then export PIP_NO_INDEX=1 PIP_FIND_LIN
         && pip_install --prefer-binary --requirement /requirements/run; \
     fi \
     && pip_install --requirement /requirements/build --target /backend \
+    && if [ -z "$PIP_NO_INDEX" ] && ! command -v strip; then \
+        { apt-get update && apt-get install -y --no-install-recommends binutils; } || echo "Not stripping uvloop"; \
+    fi \
+    && if command -v strip; then find /opt/synod -path '*/uvloop/*.so' -exec strip --strip-debug {} +; fi \
     && mv /opt/synod /dependencies
 
 FROM dependencies AS package
 WORKDIR /source
 # .dockerignore selects the sources.
 COPY . .
-# A user's protocol is copied or mounted to /opt/protocol.
+# A user's protocol is copied or mounted to /opt/protocol. An image that can run neither a console nor a load generator
+# keeps no bytecode for the packages that a replica does not import.
 RUN rm -rf deploy/wheels \
     && python3 -m venv --without-pip /opt/synod \
     && PYTHONPATH=/backend python3 -m pip --python /opt/synod/bin/python install --no-build-isolation --no-deps . \
+    && if ! grep -qE '^(starlette|numpy)' /requirements/run; then \
+        cd /opt/synod/lib/python3*/site-packages \
+        && find bench replica/console replica/datasets replica/metadata replica/simulation -name '*.pyc' -delete \
+        && cd /source; \
+    fi \
     && cp deploy/health.py /opt/synod/ \
     && echo /opt/protocol/site >"$(echo /opt/synod/lib/python3*/site-packages)/user-protocol.pth"
 
 FROM ${BASE}
-# `tc` and `ip` shape and partition the network. The Docker driver runs them; the replica does not.
-RUN command -v tc >/dev/null \
+# `tc` and `ip` shape and partition the network. The Docker driver runs them; the replica does not. An image
+# without the load generator is not meant for such experiments.
+ARG EXTRAS
+RUN command -v tc >/dev/null || ! echo ",$EXTRAS," | grep -q ,load, \
     || (apt-get update && apt-get install -y --no-install-recommends iproute2 && rm -rf /var/lib/apt/lists/*)
 # A new volume takes its owner and mode from the directory on which it is mounted. Any uid may use /data and /artifacts,
 # as OpenShift and `docker run --user` need. /certs and /servers are for compose.tls.yaml.

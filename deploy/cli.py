@@ -28,7 +28,7 @@ from deploy.cluster import READY_TIMEOUT_S, Cluster, ClusterError, ReplicaStatus
 from deploy.drivers import DRIVERS, DriverError
 from deploy.drivers.docker import DEFAULT_IMAGE
 from deploy.host_setup import prepare
-from deploy.image import build_image, find_checkout
+from deploy.image import EXTRAS, build_image, find_checkout
 from deploy.member_cli import member
 from deploy.members import LEADER_TIMEOUT_S
 from deploy.shaping import SHAPINGS
@@ -336,12 +336,19 @@ def network(folder: Path | None, as_json: bool) -> None:
     type=click.Path(path_type=Path, file_okay=False, exists=True),
     help="A directory with wheels of all dependencies and of hatchling, to build without a package index.",
 )
+@click.option(
+    "--extras",
+    default=EXTRAS,
+    metavar="NAME,...",
+    show_default=True,
+    help="The extras to install; certs,etcd for only the store.",
+)
 @cli_errors()
-def image(tag: str, base: str, checkout: Path | None, wheels: Path | None) -> None:
-    """Build the image for --driver docker."""
+def image(tag: str, base: str, checkout: Path | None, wheels: Path | None, extras: str) -> None:
+    """Build the container image."""
     checkout = checkout or find_checkout(Path.cwd())
     click.echo(printable(f"building {tag} from {checkout or 'the installed Synod'}"))
-    for line in build_image(tag, base, checkout, wheels):
+    for line in build_image(tag, base, checkout, wheels, extra_names=extras):
         click.echo(printable(line))
     click.echo(f"built image {tag}")
 

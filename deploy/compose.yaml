@@ -57,7 +57,6 @@ services:
       dockerfile: deploy/Dockerfile
       args:
         BASE: ${SYNOD_BASE:-python:3.14-slim-bookworm}
-        EXTRAS: ${SYNOD_EXTRAS:-certs,console,data,etcd,load,oidc,postgresql,s3,traces}
     environment: {<<: *settings, SYNOD_REPLICA: "1"}
     ports: ["127.0.0.1:${REPLICA_1_PORT:-7001}:7002"]
     volumes: ["data-1:/data"]

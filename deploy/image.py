@@ -52,19 +52,23 @@ def _is_checkout(directory: Path) -> bool:
     return name == "synod" and (directory / "deploy" / "Dockerfile").is_file()
 
 
-def build_image(image: str, base: str, checkout: Path | None, wheels: Path | None = None) -> Iterator[str]:
+def build_image(
+    image: str, base: str, checkout: Path | None, wheels: Path | None = None, *, extra_names: str = EXTRAS
+) -> Iterator[str]:
     """Build the image, yielding Docker's output. Raises `DriverError`.
 
     Without a ``checkout`` the installed distribution is built. With ``wheels``, dependencies come from that directory
-    and no package index is used.
+    and no package index is used. ``extra_names`` are the extras to install, with commas between them.
     """
     if checkout and not all((checkout / name).is_file() for name in ("pyproject.toml", "deploy/Dockerfile")):
         raise DriverError(f"{checkout} is not a checkout of Synod: it lacks pyproject.toml or deploy/Dockerfile")
     if wheels and not any(wheels.glob("*.whl")):
         raise DriverError(f"{wheels} holds no wheels: collect them with `pip wheel --wheel-dir`")
+    if unknown := [name for name in extra_names.split(",") if name and name not in extras.requirements()]:
+        raise DriverError(f"the image was not built: Synod has no extra {unknown[0]!r}")
     docker("version", "--format", "{{.Server.Version}}")
     if checkout and not wheels:
-        yield from _run_build(image, base, checkout)
+        yield from _run_build(image, base, checkout, extra_names)
         return
     with tempfile.TemporaryDirectory(prefix="synod-image-") as temporary:
         context = Path(temporary)
@@ -77,7 +81,7 @@ def build_image(image: str, base: str, checkout: Path | None, wheels: Path | Non
                 shutil.copytree(wheels, context / "deploy" / "wheels")
         except OSError as error:
             raise DriverError(f"the image was not built: its sources cannot be copied: {error}") from None
-        yield from _run_build(image, base, context)
+        yield from _run_build(image, base, context, extra_names)
 
 
 def reassemble_source(target: Path) -> None:
@@ -125,10 +129,12 @@ def _copy(source: Path, target: Path, names: tuple[str, ...]) -> None:
             shutil.copy(source / name, target / name)
 
 
-def _run_build(image: str, base: str, context: Path) -> Iterator[str]:
+def _run_build(image: str, base: str, context: Path, extra_names: str) -> Iterator[str]:
     command = ["docker", "build", "--force-rm", "--file", str(context / "deploy" / "Dockerfile"), "--tag", image]
     if base:
         command += ["--build-arg", f"BASE={base}"]
+    if extra_names != EXTRAS:
+        command += ["--build-arg", f"EXTRAS={extra_names}"]
     last = "no output"
     with subprocess.Popen(
         [*command, str(context.resolve())], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, errors="replace"

@@ -2,30 +2,23 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 import re
-import shlex
 import shutil
 import ssl
 import subprocess
-import time
 
 import httpx
 import pytest
 
-from deploy.drivers.base import free_ports
-from deploy.image import SOURCES
 from deploy.members import Members
 from replica.client import SynodError, connect
-from tests.support.containers import PROJECT, collect_wheels, engine, image_skip_reason
+from tests.support.compose import TIMEOUT_S, Project, compose_program, copy_checkout, removing
 from tests.support.docs import shell_blocks
 from tests.support.file_exchange import exchange_files
 from tests.support.mlflow import mlflow_python, run_script
 
 pytestmark = [pytest.mark.docker, pytest.mark.timeout(2400)]
-
-TIMEOUT_S = 300.0
 
 TRAIN = """
 import sys, mlflow
@@ -41,64 +34,9 @@ for each in mlflow.search_runs(output_format="list"):
 """
 
 
-def compose_program(major):
-    """Return the command of Compose 1 or of a later one, or skip the test."""
-    standalone = [[found] for each in os.get_exec_path() if (found := shutil.which("docker-compose", path=each))]
-    for program in (["docker", "compose"], *standalone):
-        said = subprocess.run([*program, "version", "--short"], capture_output=True, text=True, check=False)
-        if not said.returncode and said.stdout.startswith("1.") == (major == 1):
-            return program
-    pytest.skip(f"Compose {major} is not installed")
-
-
-class Project:
-    """A Compose project on free ports, with an image tag of its own."""
-
-    def __init__(self, program, checkout, *files):
-        *replicas, console = free_ports(4)
-        self.name = f"synod-test-{console}"
-        self.endpoints = [f"127.0.0.1:{port}" for port in replicas]
-        self.url = f"http://127.0.0.1:{console}"
-        self._command = [*program, "-p", self.name, *(f"--file={name}" for name in files)]
-        self._directory = checkout / "deploy"
-        self._environment = {**os.environ, "SYNOD_IMAGE": self.name, "CONSOLE_PORT": str(console)}
-        self._environment |= {f"REPLICA_{number}_PORT": str(port) for number, port in enumerate(replicas, 1)}
-        self._environment["COMPOSE_HTTP_TIMEOUT"] = str(int(TIMEOUT_S))
-
-    def __call__(self, *arguments):
-        done = subprocess.run(
-            [*self._command, *arguments], cwd=self._directory, env=self._environment, text=True, check=False,
-            stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
-        )  # fmt: skip
-        assert done.returncode == 0, done.stdout[-3000:]
-        return done.stdout
-
-    def script(self, text):
-        command = ["sh", "-ec", text.replace("docker compose", shlex.join(self._command))]
-        subprocess.run(command, cwd=self._directory, env=self._environment, stdin=subprocess.DEVNULL, check=True)
-
-    def wait_healthy(self, *services):
-        containers = self("ps", "-q", *services).split()
-        deadline = time.monotonic() + TIMEOUT_S
-        while set(engine("inspect", "--format", "{{.State.Health.Status}}", *containers).split()) != {"healthy"}:
-            assert time.monotonic() < deadline, self("logs", "--tail", "20")
-            time.sleep(1.0)
-
-    def etcdctl(self, *arguments):
-        command = ["etcdctl", f"--endpoints={','.join(self.endpoints)}", "--command-timeout=60s", "--dial-timeout=60s"]
-        return subprocess.run([*command, *arguments], capture_output=True, text=True, check=True).stdout.split()
-
-
 @pytest.fixture(scope="module")
 def checkout(tmp_path_factory):
-    """Return a copy of the sources with wheels, so that the build needs no package index."""
-    if reason := image_skip_reason():
-        pytest.skip(reason)
-    root = tmp_path_factory.mktemp("checkout")
-    for name in (*SOURCES, ".dockerignore"):
-        (shutil.copytree if (PROJECT / name).is_dir() else shutil.copy)(PROJECT / name, root / name)
-    collect_wheels(root / "deploy" / "wheels")
-    return root
+    return copy_checkout(tmp_path_factory.mktemp("checkout"))
 
 
 @pytest.fixture(scope="module", params=[1, 2], ids=["docker-compose 1", "compose 2"])
@@ -107,16 +45,6 @@ def project(request, checkout):
         made.output = made("up", "-d")
         made.wait_healthy()
         yield made
-
-
-@contextlib.contextmanager
-def removing(made):
-    try:
-        yield made
-    finally:
-        made("--profile", "backup", "down", "--volumes")
-        subprocess.run(["docker", "image", "rm", "--no-prune", made.name], capture_output=True, check=False)
-    assert engine("ps", "--all", "--quiet", "--filter", f"name={made.name}") == ""
 
 
 def test_synod_works_inside_every_container_whichever_replica_leads(project):

@@ -25,7 +25,6 @@ from deploy.drivers.docker import (
     place_address,
 )
 from deploy.drivers.process import ProcessDriver
-from deploy.image import EXTRAS
 from deploy.layout import ClusterLayout, PlaceLayout, ReplicaLayout
 from deploy.node_config import render
 from deploy.shaping import ShapingError, choose, shape, shape_places
@@ -121,7 +120,6 @@ def test_the_plain_compose_file_configures_three_replicas_of_one_cluster() -> No
         assert list(for_host.members.values()) == published
         assert service["ports"][0].endswith(for_host.listen.removeprefix("0.0.0.0"))
     assert [member.client for member in configs[0].members] == [f"replica-{number}:7001" for number in (1, 2, 3)]
-    assert replicas[0]["build"]["args"]["EXTRAS"] == EXTRAS
     optional = [service for name, service in found["services"].items() if not name.startswith(("replica-", "console"))]
     assert all(service["profiles"] in (["observe"], ["backup"]) for service in optional)
 
