@@ -81,7 +81,7 @@ def running(image, root, *files, replicas=None, services=None):
         yield project
 
 
-def application(image, **settings):
+def application(image, /, **settings):
     """Return a service that waits for commands, and has the machine's etcdctl."""
     volumes = [f"{Path(shutil.which('etcdctl')).resolve()}:/usr/local/bin/etcdctl:ro", *settings.pop("volumes", ())]
     idle = {"entrypoint": ["sleep", "infinity"], "init": True, "healthcheck": {"disable": True}, "dns": ["127.0.0.1"]}
