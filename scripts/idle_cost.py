@@ -19,7 +19,7 @@ import psutil
 
 from deploy import Cluster
 
-SETTLE_S = 10.0
+WARM_UP_S = 10.0
 
 
 def cpu_s(processes: Iterable[psutil.Process], *, children: bool = False) -> float:
@@ -69,7 +69,7 @@ def main() -> None:
         etcd = Cluster.create(Path(directory, "etcd"), system="etcd", base_port=0)
         try:
             etcd.up()
-            time.sleep(SETTLE_S)
+            time.sleep(WARM_UP_S)
             found = psutil.process_iter(["name", "cmdline"])
             members = [each for each in found if each.info["name"] == "etcd" and directory in str(each.info["cmdline"])]
             assert len(members) == 3, members
