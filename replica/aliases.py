@@ -1,4 +1,4 @@
-"""Import hook that keeps the module paths of earlier releases working.
+"""Import hook that keeps the module paths of earlier releases working, and those of a user's own project.
 
 A package whose public modules have moved lists them in its ``_compat`` module::
 
@@ -7,11 +7,16 @@ A package whose public modules have moved lists them in its ``_compat`` module::
 
 Importing an old path yields the new module itself, so classes are the same objects and old pickles load. Modules that
 exist are left to the standard finders.
+
+Many projects have a directory ``deploy`` or ``bench`` without an ``__init__.py``. Python ignores such a directory once
+a regular package of its name is installed, as ours are. So a module that Synod does not have, now or under an old path,
+is looked for there.
 """
 
 from __future__ import annotations
 
 import importlib.util
+import os
 import sys
 from collections.abc import Mapping, Sequence
 from importlib.machinery import ModuleSpec, PathFinder
@@ -63,7 +68,13 @@ class AliasFinder:
         # Under a moved package, the standard finder would load a second copy of a module that kept its file name.
         if real_parent != parent and PathFinder.find_spec(name, path):
             return _alias(name, f"{real_parent}.{child}", {})
-        return None
+        return None if "." in parent else PathFinder.find_spec(name, _hidden_directories(parent))
+
+
+def _hidden_directories(package: str) -> list[str]:
+    """Return the directories on ``sys.path`` that would form the namespace package ``package`` without Synod's."""
+    candidates = (os.path.abspath(os.path.join(entry, package)) for entry in sys.path if isinstance(entry, str))
+    return [each for each in candidates if os.path.isdir(each) and not os.path.exists(f"{each}/__init__.py")]
 
 
 def _alias(name: str, target: str, renamed: Mapping[str, str]) -> ModuleSpec:

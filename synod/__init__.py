@@ -15,7 +15,12 @@ libraries are in `synod.lightning`, `synod.transformers` and `synod.optuna`.
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from replica import __version__
+try:
+    from replica import __version__, aliases  # noqa: F401 - an application's own `replica` may have a version too
+except ImportError as error:
+    raise ImportError(
+        f"Synod needs its package `replica`, but {error.path or 'another module of that name'} hides it: rename that"
+    ) from error
 
 if TYPE_CHECKING:
     from replica.client import (
