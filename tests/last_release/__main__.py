@@ -1,7 +1,6 @@
 """``python -m tests.last_release [PYTEST ARGUMENTS]``: run the last release's tests against this checkout.
 
 Paths are those of the release, such as ``tests/unit/console``. Without one, everything in `SELECTED` runs.
-``--without-repeats`` deselects the tests that `make test` has too, except those in `CORE`.
 """
 
 import json
@@ -15,7 +14,6 @@ from pathlib import Path
 import msgspec
 
 from tests.last_release.changes import read_changes, redirect_errors
-from tests.last_release.repeats import find_repeats
 from tests.support.peers import PEERS_DIRECTORY
 from tests.support.releases import PREVIOUS, extract_commit
 
@@ -46,11 +44,6 @@ SELECTED = (
 MARKERS = "not heavy and not slow and not peers and not emulator and not docker"
 """What `make test` ran in the release. A later ``-m`` replaces it."""
 
-WITHOUT_REPEATS = "--without-repeats"
-
-CORE = {f"test_{name}.py" for name in ("objects", "assets", "runs", "metrics", "queries", "promotions")}
-"""These modules run even if they are repeats: `make test` runs its copies with shortcuts below the metadata layer."""
-
 
 def build_tree(tree, changes):
     """Fill ``tree`` with the release's files, and with links to this checkout's packages in place of its own."""
@@ -75,15 +68,6 @@ def selected_paths(tree):
             sys.exit(f"The release has no tests at {pattern}: correct SELECTED in {__file__}.")
         paths.update(found)
     return sorted(str(path.relative_to(tree)) for path in paths if paths.isdisjoint(path.parents))
-
-
-def leave_out_repeats(tree):
-    paths = [tree / path for path in selected_paths(tree)]
-    modules = [module for path in paths for module in (path.rglob("test_*.py") if path.is_dir() else [path])]
-    repeats = find_repeats(tree, ROOT, [module.relative_to(tree) for module in modules if module.name not in CORE])
-    left_out = tree / "left_out.json"
-    left_out.write_text(json.dumps(json.loads(left_out.read_text()) + repeats))
-    print(f"Deselecting {len(repeats)} test functions that `make test` has too.", flush=True)  # noqa: T201
 
 
 def installed_root():
@@ -114,9 +98,7 @@ def main(arguments):
             build_tree(tree, changes)
         except subprocess.CalledProcessError:
             sys.exit(f"Commit {PREVIOUS} is not in this checkout's history. Run `git fetch --unshallow`.")
-        if WITHOUT_REPEATS in arguments:
-            leave_out_repeats(tree)
-        status = run_pytest(tree, [argument for argument in arguments if argument != WITHOUT_REPEATS])
+        status = run_pytest(tree, arguments)
         if (tree / "build/test-logs").is_dir():
             shutil.copytree(tree / "build/test-logs", ROOT / "build/test-logs", dirs_exist_ok=True)
     return status

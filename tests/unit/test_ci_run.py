@@ -56,11 +56,6 @@ def test_each_step_runs_once_and_the_tests_have_the_last_line(start_ci):
     assert finish(start_ci()) == (0, sorted(["install-all", *STEPS]), "ran test")
 
 
-def test_only_the_last_release_runs_without_repeats(start_ci):
-    output, _ = start_ci().communicate()
-    assert re.findall(r"^ran (\S+) --without-repeats", output, re.MULTILINE) == ["test-last-release"]
-
-
 @pytest.mark.parametrize("step", STEPS)
 def test_a_failed_step_fails_the_run_and_hides_no_other(start_ci, step):
     status, steps, last_line = finish(start_ci(FAIL=step))

@@ -1,3 +1,0 @@
-from tests.support.shortcuts import shortcuts
-
-__all__ = ["shortcuts"]
