@@ -134,6 +134,12 @@ class AttemptMerge:
         )
 
     def _merge(self, pairs: Sequence[Pair]) -> list[Entry]:
+        """Return one entry for each pair, regardless of conflicts.
+
+        A point that both have is hidden if it is here, or if a new attempt has hidden it there. One that only the
+        source has is hidden if it is there, or if the store has resumed the run below its step meanwhile. For one that
+        only the store has, see `_keep`.
+        """
         only_ours = [pair.ours for pair in pairs if pair.ours is not None and pair.theirs is None]
         only_theirs = [pair.theirs for pair in pairs if pair.theirs is not None and pair.ours is None]
         cuts = self._cuts_in_metric({entry.attempt for entry in only_ours})

@@ -86,6 +86,11 @@ async def detach(backend: Backend, history: RunHistory, described: RunAttempt) -
 
 
 async def _describe_run(backend: Backend, history: RunHistory, described: RunAttempt) -> Begin:
+    """Describe the run that an attempt becomes.
+
+    The first attempt inherits the run's own link to a source, if there is one. A later one is a fork of the old run at
+    its first step, unless it started over: with ``step=0``, or without a step by logging the steps 0 or 1 again.
+    """
     source, revision, position = history.run, history.revision, described.number - 1
     attempt = history.attempts[position].id
     contexts, parents = [

@@ -135,7 +135,11 @@ class _KeyLookup:
         return sorted(filter(None, runs), key=lambda run: -run.created)
 
     async def _has_attempt(self, run: AnyObject) -> bool:
-        """Return True if a run has this very attempt, or for a rank, one of its launch."""
+        """Return True if a run has this very attempt, or for a rank, one of its launch.
+
+        Launches are the same if they have one name. Where the launcher's name need not be unique, equal restart counts
+        are enough.
+        """
         launch = self._attempt.launch
         for stored in await read_attempts(self._backend, run.id, self._revision):
             same_restarts = launch.restarts and launch.restarts == stored.launch.restarts

@@ -26,7 +26,12 @@ from replica.metadata.storage.keys import ArchiveSection
 def place_first_steps(
     attempts: Sequence[StoredAttempt], named: Mapping[str, set[int]], defaults: Mapping[str, set[int]]
 ) -> list[StoredAttempt]:
-    """Return the attempts with the first steps that they get in their order, given the steps that each has logged."""
+    """Return the attempts with the first steps that they get in their order, given the steps that each has logged.
+
+    An offline attempt that named no step is *floating*: it continues after the last step that is visible before it. If
+    a late spool adds the steps 0 to 4 in front of one, its default steps 0 and 1 become 5 and 6. ``defaults`` count
+    from each attempt's first step.
+    """
     placed, visible = [], set[int]()
     for attempt in attempts:
         if attempt.step is not None:
@@ -39,7 +44,11 @@ def place_first_steps(
 
 
 def find_taken_steps(attempts: Sequence[StoredAttempt]) -> dict[str, float]:
-    """Return for each attempt the step from which a later one has continued while connected, without naming a step."""
+    """Return for each attempt the step from which a later one has continued while connected, without naming a step.
+
+    Such an attempt was told its first step by the store, so its steps can no longer move up. If it continued at step 3,
+    and the spool of its predecessor then brings the steps 3 and 4, those are the ones that give way.
+    """
     taken, least = {}, math.inf
     for attempt in reversed(attempts):
         taken[attempt.id] = least
@@ -61,7 +70,12 @@ class CurveMerge:
         self._new_cuts = cut_steps(after, by=[attempt for attempt in before if attempt.pending])
 
     def hides(self, attempt: str, step: int, *, is_default: bool) -> bool:
-        """Return True if something that an attempt gets at a step now does not become visible."""
+        """Return True if something that an attempt gets at a step now does not become visible.
+
+        A later attempt's ``step=`` hides it, as if it had arrived in time. At a step that a later attempt has taken
+        (`find_taken_steps`), it gives way if its step is a default one, or if its attempt once owned the run and was
+        fenced.
+        """
         gives_way = is_default or attempt in self._stragglers
         return step >= self._cuts[attempt] or (gives_way and step >= self._taken[attempt])
 
@@ -70,7 +84,11 @@ class CurveMerge:
         return step >= self._new_cuts[attempt]
 
     def merge(self, stored: Sequence[Entry], late: Sequence[Entry], defaults: Sequence[bool]) -> list[Entry]:
-        """Return all points of a metric. ``defaults`` says for each stored and late one if it has a default step."""
+        """Return all points of a metric. ``defaults`` says for each stored and late one if it has a default step.
+
+        A stored point keeps its visibility unless it moves with its floating attempt, or a pending attempt repeats its
+        step. A point that is late or has moved is decided anew.
+        """
         merged: dict[bool, list[Entry]] = {True: [], False: []}
         for position, entry in enumerate([*stored, *late]):
             (point, attempt, hidden), is_default = entry, defaults[position]

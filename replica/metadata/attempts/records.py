@@ -124,7 +124,11 @@ def find_position(new: StoredAttempt, attempts: Sequence[StoredAttempt], *, conn
 
 
 def place(new: StoredAttempt, attempts: Sequence[StoredAttempt], position: int) -> StoredAttempt:
-    """Return an attempt with a time that sorts it at a position, and leaves one for each restart yet to arrive."""
+    """Return an attempt with a time that sorts it at a position, and leaves one for each restart yet to arrive.
+
+    Only times order attempts, and a stored one never changes. So a new attempt's time is moved past a neighbour whose
+    clock disagrees: by 1 ms, or by 3 ms if the launcher counts three restarts between them.
+    """
     if position < len(attempts):
         following = attempts[position]
         gap_ms = max(restarts_since(following.launch, new.launch), int(new.order >= following.order))
@@ -142,7 +146,11 @@ def have_diverged(first: StoredAttempt, second: StoredAttempt) -> bool:
 
 
 def cut_steps(attempts: Sequence[StoredAttempt], by: Iterable[StoredAttempt]) -> dict[str, float]:
-    """Return for each attempt the step from which those in ``by`` repeat it; infinity if none does."""
+    """Return for each attempt the step from which those in ``by`` repeat it; infinity if none does.
+
+    If the second of three attempts resumes at step 5 and the third at step 3, the first two are both cut at 3. An
+    attempt that ran in another copy of the run cuts nothing of those that it did not know.
+    """
     cutting = {attempt.id for attempt in by}
     cuts: dict[str, float] = {}
     for position, attempt in enumerate(attempts):

@@ -98,7 +98,11 @@ def _select_copy(fork: RunHistory, end_step: int) -> PointSelection:
 
 
 def _select_beginning(history: RunHistory, last_attempt: str, end_step: int) -> PointSelection:
-    """Select what was visible before a step while an attempt was the last one."""
+    """Select what was visible before a step while an attempt was the last one.
+
+    A point counts if it is of that attempt or an earlier one, and none of those has repeated its step. It may be hidden
+    now, if a resume after the fork is what hid it: a fork from step 8 keeps step 7 when its source goes back to step 2.
+    """
     last = next((each for each in history.attempts if last_attempt in {each.id, each.key}), history.attempts[-1])
     ancestors = [each for each in history.attempts if each.order <= last.order]
     cuts = cut_steps(ancestors, by=ancestors)

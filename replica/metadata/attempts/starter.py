@@ -232,7 +232,12 @@ class AttemptStarter:
         return True
 
     async def _find_obstacle(self, fork: Fork, identity: int, attempts: list[StoredAttempt]) -> str:
-        """Return why the run must not be resumed, as the end of a warning; empty if it may be."""
+        """Return why the run must not be resumed, as the end of a warning; empty if it may be.
+
+        A job that knows its run only from a checkpoint must not take it from a live training, nor reopen it once it is
+        complete. A spool that comes late is measured against the attempt before its own place, not against the run's
+        state now.
+        """
         position = find_position(self._record, attempts, connected=self._connected)
         if any(attempt.key == self._record.key for attempt in attempts) or (attempts and not position):
             return ""
@@ -265,6 +270,11 @@ class AttemptStarter:
         return bind_header(self._backend, self._header, run, stored)
 
     async def _continue(self, identity: int, attempts: list[StoredAttempt]) -> StoredAttempt:
+        """Give the attempt its place in an existing run, and return its record.
+
+        An attempt that has a record is a repeated call, and resumes the run only if that was left unfinished. A new one
+        that sorts last resumes the run. One that sorts before another has come late, and is only recorded, as pending.
+        """
         own = next((attempt for attempt in attempts if attempt.key == self._record.key), None)
         if own is not None:
             is_unstarted = (own.fence is None or own.imported) and own is attempts[-1]

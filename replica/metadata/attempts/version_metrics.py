@@ -116,7 +116,7 @@ class VersionMetrics:
         completed = {each.id: each if each.metrics else replace(each, step=stated_step(each)) for each in versions}
         by_run, scores = await asyncio.gather(
             self._group_by_run(list(completed), revision),
-            self._backend.summaries.read(list(completed), names, revision),
+            self._backend.summaries.read(list(completed), None, revision),  # one range each, however many names
         )
         prefixes = [self._keys.attempt(run, "") for run in by_run] + [notes_of(self._backend, run) for run in by_run]
         stored = await self._db.fetch_prefixes(prefixes, revision)

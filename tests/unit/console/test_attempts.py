@@ -65,4 +65,4 @@ async def test_a_detached_attempt_is_a_fork_with_links_and_a_shared_beginning(co
     await console.md.delete(run)
     page = await console.get(location)
     assert "a run that is not in this store at step 2" in page.text
-    assert await curves_of(console, page, "metric=loss&shared=1") == []
+    assert await curves_of(console, page, "metric=loss&shared=1") == [{0: 12, 1: 6}]
