@@ -34,6 +34,7 @@ from replica.metadata.tracking.processes.failures import Failure, is_pruned
 from replica.metadata.tracking.processes.launch import validate_label
 from replica.metadata.tracking.processes.owner import Owner
 from replica.metadata.tracking.recorder import Replay, validate_params
+from replica.metadata.tracking.saved_versions import FinalMetrics
 from replica.metadata.tracking.settings import logger
 
 CHECKPOINT_ENTRY: Final = "synod"
@@ -454,7 +455,7 @@ class TrainerRun:
                 self.checkpoints,
                 properties=properties,
                 step=step,
-                metrics=metrics,
+                metrics=None if metrics is None else FinalMetrics(metrics),
                 best=is_best,
                 keep=self._keep,
                 keep_best=monitor if self._keep else None,

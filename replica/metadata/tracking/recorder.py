@@ -392,7 +392,7 @@ class Recorder:
             name,
             external_id,
             checkpoint,
-            has_own_metrics=metrics is not None,
+            given=metrics,
             logged=self._last_values,
             last=self._last_points,
         )

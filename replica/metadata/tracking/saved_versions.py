@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Collection, Mapping
-from typing import Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
 import msgspec
 
@@ -25,6 +25,13 @@ STEPS_MAX: Final = 1000
 
 _Step: TypeAlias = tuple[int | None, bool]
 """A step, and whether it counts from the attempt's first."""
+
+
+class FinalMetrics(dict[str, Any]):
+    """A version's metrics from a framework's logger, which has collected all that were measured on those weights.
+
+    No later value is added. Lightning logs the validation of checkpoint 4 at step 3, where checkpoint 3 would take it.
+    """
 
 
 class _Save(msgspec.Struct, kw_only=True):
@@ -128,14 +135,17 @@ class SavedVersions:
         external_id: str,
         checkpoint: Checkpoint,
         *,
-        has_own_metrics: bool,
+        given: Mapping[str, Any] | None,
         logged: Collection[str],
         last: Points | None,
     ) -> list[str]:
-        """Note a save, given the metrics that were ``logged`` so far. Returns its unaligned metrics."""
+        """Note a save, with the caller's metrics and those ``logged`` so far. Returns its unaligned metrics."""
+        has_own_metrics = given is not None
         open_names: Collection[str] | None = None
         if not checkpoint.metrics:
             open_names = ()  # readers look up its values in the curves, and would stop if it had a copy of one
+        elif isinstance(given, FinalMetrics):
+            open_names = ()
         elif has_own_metrics:
             open_names = checkpoint.keep_best.keys() - checkpoint.metrics.keys()
         with self._lock:

@@ -150,12 +150,18 @@ def check_lightning_keeps_the_best_checkpoint_of_each_monitor():
 
 
 def check_lightning_keeps_what_a_resume_has_cut_off():
-    every = partial(ModelCheckpoint, "saved", "{step}", save_top_k=-1)
+    every = partial(ModelCheckpoint, "saved", "{step}", save_top_k=-1, every_n_train_steps=2)
     with pytest.raises(ZeroDivisionError):
         fit(SynodLogger(checkpoints="cooled", keep=3), every(), actions={7: lambda: 1 / 0})
-    fit(SynodLogger(checkpoints="cooled", keep=1), every(), ckpt_path="saved/step=2.ckpt", max_epochs=3)
-    versions = md.model_versions("cooled", order_by="metrics.score")
-    assert [(each.step, each.is_cut_off) for each in versions] == [(6, False), (4, True), (6, True)]
+    fit(SynodLogger(checkpoints="cooled", keep=3), every(), ckpt_path="saved/step=2.ckpt", max_epochs=4)
+    versions = md.model_versions("cooled", order_by="metrics.epoch")
+    assert [(each.step, each.is_cut_off) for each in versions] == [
+        (4, False),
+        (6, False),
+        (8, False),
+        (4, True),
+        (6, True),
+    ]
 
 
 def check_lightning_asynchronous_checkpoints():

@@ -113,11 +113,13 @@ def test_the_callers_values_take_precedence_then_and_later(job, save):
         run.log({"train": 1}, step=0)
         given = save(run, "given", metrics={"val": 0.3})
         scored = save(run, "scored")
+        partial = save(run, "partial", metrics={"train": 2}, keep=9, keep_best={"val": "min"})
         job.md.log_metrics(scored, {"val": [(0, 0.8), (1, 0.2)]})
         run.log({"val": 0.9, "test": 0.5}, step=0)
     assert [(each.id, each.metrics) for each in job.md.model_versions("net", order_by="metrics.val")] == [
         (scored.id, {"train": 1, "val": 0.2, "test": 0.5}),
         (given.id, {"val": 0.3}),
+        (partial.id, {"train": 2, "val": 0.9}),
     ]
 
 
