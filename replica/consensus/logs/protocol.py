@@ -312,6 +312,10 @@ class PartitionedLogs(api.Protocol):
     def _end_step(self) -> None:
         """Hook for subclasses, called after the logs have been stepped."""
 
+    def _delivery_report(self) -> DeliveryReport:
+        delivered = tuple(part.status().delivered for part in self._parts)
+        return DeliveryReport(delivered)  # type: ignore[arg-type]  # each log's frontier is an int
+
     def _on_delivery_report(self, sender: ReplicaId, delivered: tuple[int, ...]) -> None:
         self._retention.on_report(sender, delivered, self._state.now)
 
@@ -321,8 +325,7 @@ class PartitionedLogs(api.Protocol):
         for commands in self._forwarding.due().values():
             for command in commands:
                 self._route(key_of(command) or b"", command)
-        delivered = [part.status().delivered for part in self._parts]
-        state.broadcast(DeliveryReport(tuple(delivered)))  # type: ignore[arg-type]  # each log's frontier is an int
+        state.broadcast(self._delivery_report())
         for part, floor in zip(self._parts, self._retention.floors(state.now), strict=True):
             if floor > self._reported[part.number]:
                 self._reported[part.number] = floor

@@ -1,7 +1,7 @@
 """Regional logs with key migration: the mechanism shared by `vpaxos` and `wankeeper`.
 
 **Logs.** Each region has a MultiPaxos log, led in that region while one of its replicas is up. One more log belongs to
-the *master*. Every replica takes part in all logs and delivers all their decisions (`replica.consensus.logs`). A
+the *master*. Every replica stores all logs and delivers all their decisions (`replica.consensus.logs`). A
 member's region is its zone, or its region if it has no zone; with neither, each replica is its own region.
 
 **Moves** (`locations`). A key lives in one log at a time. That log's leader tracks where its accesses come from, and
@@ -20,6 +20,11 @@ elects, and losing the region stops its keys. The master's log then needs a majo
 `local_master` a majority of its own region. A key's history reaches a quorum of its new region before the key arrives
 there, so losing one region stops no other. Losing a local master stops all moves, and may stop the regions that keys
 are moving from or to.
+
+**Hierarchy** (`relays`). A log that one region decides alone exchanges proposals and votes only within that region. Its
+leader sends each decision to the leaders of the other regions, which pass it on to their members. While a region's
+leader is silent, another member relays. A replica that misses a decision fetches it after the next heartbeat. This
+needs feature level 6; below it, proposals go to all replicas.
 
 **Snapshots** record the keys' locations in their metadata (`Protocol.snapshot_mark`).
 

@@ -120,6 +120,15 @@ def quorums_by_log(configuration: Configuration, options: PlacementOptions) -> l
     return [alone[master] if options.local_master else Majority(replicas), *alone]
 
 
+def voters_by_log(configuration: Configuration, options: PlacementOptions) -> list[tuple[ReplicaId, ...]]:
+    """Return the replicas whose votes count in the master's log, then in each region's (see `quorums_by_log`)."""
+    rows = [tuple(row) for row in regions_of(configuration, options).values()]
+    replicas = tuple(configuration.replicas)
+    if _tolerated(len(rows), options):
+        return [replicas] * (1 + len(rows))
+    return [rows[master_log(configuration, options) - 1] if options.local_master else replicas, *rows]
+
+
 def master_log(configuration: Configuration, options: PlacementOptions) -> int:
     """Return the log of the master's home region."""
     regions = regions_of(configuration, options)

@@ -10,11 +10,13 @@ from replica.consensus.planting import bug, with_bugs
 
 from .locations import Entry, KeyLocations, Location
 from .protocol import RegionalLogs
+from .relays import LocalLog
 
 BUGS: Final[dict[str, str]] = {
     "an arrival does not wait for the departure": "writes in the old log are lost at a replica whose new log is ahead",
     "a key is taken away at once": "it is revoked with commits in flight, which only some replicas execute",
     "a snapshot does not say where keys live": "a replica that restarts from it confuses strays and valid commands",
+    "a proposal is relayed before it is decided": "with f_z = 0, other regions execute what a later leader replaces",
     **SEALING_BUGS,
 }
 """The consequence of each bug, by name."""
@@ -41,3 +43,10 @@ class _ImmediateRevocation(KeyLocations):
 class _IgnoredMark(RegionalLogs):
     def _begin(self, applied: Frontier, snapshot: Frontier, mark: bytes) -> None:
         super()._begin(applied, snapshot, b"")
+
+
+@bug("a proposal is relayed before it is decided")
+class _EarlyRelay(LocalLog):
+    def _values_from(self, first: int) -> tuple[bytes, ...]:
+        entry = self._log.window.entries.get(first)
+        return () if entry is None else (entry.value,)

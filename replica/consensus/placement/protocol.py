@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import Final
 
@@ -18,13 +18,15 @@ from replica.consensus.interface import (
     CorruptRecord,
     Event,
     Frontier,
+    Message,
     Proposed,
+    Protocol,
     ReplicaId,
     SnapshotTaken,
 )
 from replica.consensus.logs import PartitionedLogs, key_of
 from replica.consensus.logs.messages import LogMessage
-from replica.consensus.multipaxos.messages import LOG_TABLE, AcceptedRecord, CatchUp, DecidedRecord
+from replica.consensus.multipaxos.messages import LOG_TABLE, AcceptedRecord, CatchUp, DecidedRecord, HeartbeatAck
 from replica.consensus.option_checks import options_of
 from replica.consensus.planting import plant
 from replica.consensus.slots.values import Batch, decode_value
@@ -32,7 +34,17 @@ from replica.consensus.slots.window import slot_key, slot_of
 from replica.consensus.wpaxos.policies import Policy
 
 from .locations import MASTER, Arrival, KeyLocations, MoveOrder, to_command
-from .options import PlacementOptions, homes_by_log, master_log, quorums_by_log, regions_of, survives_region_loss
+from .messages import Relay
+from .options import (
+    PlacementOptions,
+    homes_by_log,
+    master_log,
+    quorums_by_log,
+    regions_of,
+    survives_region_loss,
+    voters_by_log,
+)
+from .relays import LocalLog, Relays
 
 NEXT_TIMER: Final = "next"
 """Triggers another step when an entry was proposed after the logs were stepped."""
@@ -65,6 +77,10 @@ class RegionalLogs(PartitionedLogs):
         super().__init__(context, options, names, homes_by_log(configuration, options), quorums, bugs=bugs)
         self._survives_region_loss = survives_region_loss(configuration, options)
         self._master_log = master_log(configuration, options)
+        self._voters = voters_by_log(configuration, options)
+        self._relays = Relays(
+            self._state, dict(enumerate(regions.values(), 1)), self._leader_of, options.election_timeout_min_s
+        )
         self._locations: KeyLocations
         self._trackers: dict[bytes, AccessTracker] = {}
         self._waiting: dict[bytes, dict[tuple[int, int], Command]] = {}
@@ -73,6 +89,8 @@ class RegionalLogs(PartitionedLogs):
         """For each log, whether this replica led it at the last tick."""
         self._steps: dict[bytes, tuple[float, float]] = {}
         """For each moving key, when to propose its next step again, and the current backoff."""
+        self._held_arrivals: dict[bytes, None] = {}
+        """Keys whose arrival waits for delivery reports (`_is_history_replicated`)."""
         self._fetched_at: dict[int, float] = {}
         self._load_locations = partial(KeyLocations, self._initial_log, bugs=bugs)
         plant(self, bugs, __package__)
@@ -84,6 +102,29 @@ class RegionalLogs(PartitionedLogs):
     @abstractmethod
     def _policy(self, log: int) -> Policy:
         """Return a migration policy for a key in ``log``. It names a region, or "" for the master."""
+
+    # ---------------------------------------------------------------------------------------------------- the hierarchy
+
+    def _create(self, log: int, context: Context) -> Protocol:
+        voters = self._voters[log]
+        if len(voters) == len(self._region_of):
+            return super()._create(log, context)
+        publish = partial(self._relays.publish, log, voters)
+        return LocalLog(
+            context, self._options, quorums=self._quorums[log], voters=voters, publish=publish, bugs=self._bugs
+        )
+
+    def _leader_of(self, log: int) -> ReplicaId | None:
+        return self._parts[log].status().leader
+
+    def _on_received(self, sender: ReplicaId, message: Message) -> None:
+        if isinstance(message, Relay):
+            self._counters["relayed"] += len(message.decided.values)
+            message = LogMessage(message.log, message.decided)
+            self._relays.pass_on(message)
+        elif isinstance(message, LogMessage) and isinstance(message.message, HeartbeatAck):
+            self._relays.answered(sender)
+        super()._on_received(sender, message)
 
     # ---------------------------------------------------------------------------------------------------------- restart
 
@@ -180,6 +221,8 @@ class RegionalLogs(PartitionedLogs):
             if arrived:  # commands that the old log has not delivered never will be
                 for command in [*self._waiting.get(key, {}).values()]:
                     self._route(key, command)
+        if changed and not self._survives_region_loss:
+            self._report_departures(changed)
         if any(part.events for part in self._parts):
             state.timer(NEXT_TIMER, state.now)
 
@@ -212,19 +255,21 @@ class RegionalLogs(PartitionedLogs):
             if wanted is None or now < tracker.cooldown_until or (locations.full and not location.moves):
                 continue
             to = self._regions.index(wanted)
-            if self._parts[to].status().leader is not None:  # otherwise the key would wait there for a leader
+            if self._leader_of(to) is not None:  # otherwise the key would wait there for a leader
                 tracker.cooldown_until = now + BACKOFF_FACTOR_MAX * self._options.retransmit_s
                 self._parts[MASTER].events.append(Proposed((to_command(MoveOrder(key, location.moves + 1, to)),)))
 
     def _advance_move(self, key: bytes) -> None:
         """Propose the next entry of a key's move, if this replica leads the log that it belongs in."""
+        self._held_arrivals.pop(key, None)
         step = self._locations.next_step(key)
         if step is None:
             return
         log, entry = step
-        if self._parts[log].status().leader != self._state.replica:
+        if self._leader_of(log) != self._state.replica:
             return
         if isinstance(entry, Arrival) and not self._is_history_replicated(entry, log):
+            self._held_arrivals[key] = None
             return
         retransmit = self._options.retransmit_s
         backoff_s = min(2 * self._steps.get(key, (0.0, retransmit / 2))[1], BACKOFF_FACTOR_MAX * retransmit)
@@ -246,9 +291,20 @@ class RegionalLogs(PartitionedLogs):
         }
         return self._quorums[log].phase2({self._state.replica, *caught_up})
 
+    def _report_departures(self, keys: Iterable[bytes]) -> None:
+        """Report at once to the leaders that wait for this replica to have the history of a departed key."""
+        replica = self._state.replica
+        steps = filter(None, map(self._locations.next_step, keys))
+        logs = {log for log, entry in steps if isinstance(entry, Arrival) and replica in self._voters[log]}
+        leaders = {leader for leader in map(self._leader_of, logs) if leader is not None and leader != replica}
+        for leader in sorted(leaders):
+            self._state.send(leader, self._delivery_report())
+
     def _on_delivery_report(self, sender: ReplicaId, delivered: tuple[int, ...]) -> None:
-        """Also fetch the decisions of a leaderless log from a peer that has them."""
+        """Also propose the arrivals that waited for it, and fetch the decisions of a leaderless log from the peer."""
         super()._on_delivery_report(sender, delivered)
+        for key in list(self._held_arrivals):
+            self._advance_move(key)
         for log, (theirs, own) in enumerate(zip(delivered, self._locations.delivered, strict=False)):
             if theirs > own and self._state.now >= self._fetched_at.get(log, 0.0) + self._options.retransmit_s:
                 status = self._parts[log].status()

@@ -6,9 +6,9 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from replica.consensus.interface import Capabilities, Context, Protocol, ProtocolSpec
-from replica.consensus.logs.messages import MESSAGES
 from replica.consensus.multipaxos.messages import TABLES
 
+from .messages import MESSAGES
 from .options import PlacementOptions, quorums_of, validate
 
 CAPABILITIES: Final = Capabilities(
