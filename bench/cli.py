@@ -281,7 +281,14 @@ def suite_command(name: str, only: tuple[str, ...], folder: Path | None, **optio
     type=int,
     default=512,
     show_default=True,
-    help="Maximum operations per command; 1 turns batching off.",
+    help="Maximum operations per command. Concurrent commands still share slots and messages.",
+)
+@click.option(
+    "--no-batching",
+    "batching",
+    flag_value=False,
+    default=True,
+    help="Turn all batching off: each operation gets its own command, slot, messages and fsync.",
 )
 @click.option("--consistency", default="linearizable", show_default=True, help="Read consistency.")
 @click.option("--option", "protocol_options", multiple=True, metavar="NAME=VALUE", help="Set a protocol option.")
@@ -341,6 +348,7 @@ def _suite_from_options(options: dict[str, Any]) -> Suite:
             "durability": options["durability"],
             "sync_mode": options["sync_mode"],
             "batch_max": options["batch_max"],
+            "batching": options["batching"],
             "consistency": options["consistency"],
             "options": dict(_parse_assignment("--option", text) for text in options["protocol_options"]),
         },

@@ -139,6 +139,8 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
     version: str = ""
     node: dict[str, Any] = {}
     """Further fields of the replicas' configuration."""
+    batching: bool = True
+    """False if all batching was off."""
 
 
 class Point(msgspec.Struct, frozen=True, kw_only=True):

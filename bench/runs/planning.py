@@ -460,7 +460,11 @@ def _weighted_regions(load: Load, names: Sequence[str]) -> tuple[str, ...]:
 
 def _parameters(load: Load, shape: ClusterShape, workload: Workload) -> dict[str, Scalar]:
     """Return the main parameters of a point, for reports and exports."""
-    result: dict[str, Scalar] = {"loop": load.loop, "replicas": shape.replicas, "batch_max": shape.batch_max}
+    result: dict[str, Scalar] = {
+        "loop": load.loop,
+        "replicas": shape.replicas,
+        "batch_max": shape.command_operations_max,
+    }
     result["in_flight" if load.loop == "closed" else "rate"] = load.in_flight if load.loop == "closed" else load.rate
     result |= {"keys": workload.keys, "value_bytes": workload.value.bytes, "durability": shape.durability}
     result["writes"] = round(math.fsum(share for kind, share in workload.shares.items() if kind not in _READ_KINDS), 6)

@@ -50,7 +50,7 @@ class SimulatedClient:
     """One client session in virtual time.
 
     ``route`` picks the replica, given the last leader hint (0 for none). With ``reads_in_log``, reads are proposed like
-    writes. ``read_route`` picks another replica for reads.
+    writes. ``read_route`` picks another replica for reads. With ``one_by_one``, each request has a frame of its own.
     """
 
     def __init__(
@@ -65,6 +65,7 @@ class SimulatedClient:
         route: Callable[[int], int],
         send_frame: Callable[[int, int, int, Any], None],
         read_route: Callable[[], int] | None = None,
+        one_by_one: bool = False,
     ) -> None:
         self.world = world
         self.endpoint = -1 - number
@@ -76,6 +77,7 @@ class SimulatedClient:
         self._writer = self._reader = self._reads_answered = 0
         self._costs = costs
         self._batch_max = batch_max
+        self._one_by_one = one_by_one
         self._reads_in_log = reads_in_log
         self._stale = stale
         self._route = route
@@ -140,10 +142,15 @@ class SimulatedClient:
         for number, operation, done in reads:
             self._reading[number] = (operation, done)
             parts.append(frames.Read(number, 1, encode_operations([operation]), self._stale))
-        if parts:
-            count = len(writes) + len(reads)
-            at = self._spend(self._costs.client_frame_s + count * self._costs.client_operation_s)
-            self.world.at(at, self._post, parts)
+        if self._one_by_one:
+            for part in parts:
+                self._post_when_encoded([part], part.count)
+        elif parts:
+            self._post_when_encoded(parts, len(writes) + len(reads))
+
+    def _post_when_encoded(self, parts: list[Any], operations: int) -> None:
+        at = self._spend(self._costs.client_frame_s + operations * self._costs.client_operation_s)
+        self.world.at(at, self._post, parts)
 
     def _post(self, parts: list[Any]) -> None:
         replica = self._hint = self._route(self._hint)  # a client stays until it is redirected or fails over

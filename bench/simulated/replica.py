@@ -1,13 +1,13 @@
 """A replica in virtual time: hosts the production scheduler, and charges its actions to one CPU and one disk.
 
-Output leaves once the CPU has done the work before it. Messages to one destination share a frame. A crash ends only
-the process, so every written record survives, and is stored unencoded.
+Output leaves once the CPU has done the work before it. Messages to one destination share a frame, unless
+batching is off. A crash ends only the process, so every written record survives, and is stored unencoded.
 """
 
 from __future__ import annotations
 
 import random
-from collections import Counter, deque
+from collections import Counter
 from collections.abc import Callable
 from functools import partial
 from typing import Any
@@ -26,6 +26,7 @@ from replica.driver.manifest import SnapshotManifest
 from replica.driver.protocol_driver import ProtocolDriver
 from replica.driver.read_grants import ReadGrants
 from replica.driver.scheduler import DEFERRAL_S, Probes, Scheduler, SchedulerLimits
+from replica.kv.features import BASE_LEVEL, SUPPORTED_LEVEL
 from replica.kv.footprints import BatchFootprints
 from replica.node.config import Limits
 from replica.node.slices import SLICE_COST
@@ -42,7 +43,7 @@ class SimulatedReplica:
 
     Args:
         send_frame: Sends a frame of a given size to a replica (positive id) or a client (negative id).
-        one_by_one: Take one message or request per iteration, which disables batching.
+        one_by_one: Give each command a slot, and each message, request and response a frame of its own.
         by_lease: Request linearizable reads by the leader's lease.
         previous: The crashed process whose log, state and counts this one recovers.
     """
@@ -76,7 +77,6 @@ class SimulatedReplica:
         self._costs = costs
         self._send_frame = send_frame
         self._one_by_one, self._by_lease = one_by_one, by_lease
-        self._singles: deque[Callable[[], None]] = deque()
         self._codec = Codec(spec)
         self._tables = Tables()
         offered = spec.offers(parse_options(spec, configuration.options))
@@ -85,6 +85,8 @@ class SimulatedReplica:
         if previous is not None:
             self._recover(previous)
         state = self.state
+        # Simulated clients do not ask for reads at followers, which a protocol would grant from level 3 on.
+        feature_level = BASE_LEVEL if offered.follower_reads else SUPPORTED_LEVEL
         self.coordinator = ProtocolDriver(
             lambda _name: spec,
             replica=replica,
@@ -97,8 +99,10 @@ class SimulatedReplica:
             footprints=BatchFootprints(),
             registers=self.state.registers,
             objects=self.state,
+            feature_level=lambda: feature_level,
+            batching=not one_by_one,
         )
-        self._responses = Responses(self._transmit)
+        self._responses = Responses(self._transmit, one_by_one=one_by_one)
         self._writes = WriteService(replica, state, self.cpu, costs, self._responses, incarnation=self._incarnation)
         self._grants: ReadGrants[PendingRead] = ReadGrants(
             ReadService(state, self.cpu, costs, self._responses),
@@ -106,11 +110,13 @@ class SimulatedReplica:
             None if offered.total_order else lambda read: state.footprint(read.operations),
         )
         self._queue = ApplyQueue(self._writes, self._grants, total_order=offered.total_order, slice_cost=SLICE_COST)
-        limits = Limits(turn_operations_max=1) if one_by_one else Limits()
+        limits = Limits()
         self.scheduler = scheduler = Scheduler(
             self.coordinator,
             self._queue,
-            SchedulerLimits(limits.turn_events_max, limits.turn_operations_max, limits.queued_bytes_max),
+            SchedulerLimits(
+                limits.turn_events_max, limits.turn_operations_max, limits.queued_bytes_max, batching=not one_by_one
+            ),
             Probes(lambda: self._writes.waiting, has_observers=lambda: False, commits_inline=lambda: self.disk.inline),
         )
         # The state's deferred work is part of the cost of applying, so there is never a flush.
@@ -166,15 +172,8 @@ class SimulatedReplica:
 
     def receive(self, sender: int, size: int, content: Any) -> None:
         """Queue a frame from a peer or a client."""
-        if self.crashed:
-            return
-        if not self._one_by_one:
-            self.cpu.call_soon(partial(self._on_frame, sender, size, content, 1))
-            return
-        if not self._singles:
-            self.cpu.call_soon(self._take_single)
-        share = 1 / len(content)
-        self._singles.extend(partial(self._on_frame, sender, round(size * share), [part], share) for part in content)
+        if not self.crashed:
+            self.cpu.call_soon(partial(self._on_frame, sender, size, content))
 
     def hand_over(self, successor: int) -> None:
         """Ask the protocol to transfer leadership to ``successor``."""
@@ -189,23 +188,14 @@ class SimulatedReplica:
         """Stop or continue stepping and communicating with peers."""
         self._execute(self.scheduler.suspend() if suspended else self.scheduler.unsuspend())
 
-    def _on_frame(self, sender: int, size: int, parts: list[Any], share: float) -> None:
-        self.cpu.spend(share * self._costs.frame_s + size * self._costs.byte_s)
+    def _on_frame(self, sender: int, size: int, parts: list[Any]) -> None:
+        self.cpu.spend(self._costs.frame_s + size * self._costs.byte_s)
         if sender > 0:
             self.received_bytes += size
             self.cpu.spend(len(parts) * self._costs.message_s)
             self._execute(self.scheduler.on_messages(sender, parts, size))
         else:
             self._on_requests(sender, parts)
-
-    def _take_single(self) -> None:
-        """Give the scheduler the next message or request, once it has stepped with the previous one."""
-        if not self.scheduler.busy:
-            self._singles.popleft()()
-            if self.scheduler.inbox.received:
-                self._execute(self.scheduler.wake())
-        if self._singles:
-            self.cpu.call_soon(self._take_single)
 
     def _on_requests(self, client: int, parts: list[Any]) -> None:
         for part in parts:
@@ -237,13 +227,19 @@ class SimulatedReplica:
         for send in self.scheduler.take_sends():
             size = len(self._codec.encode(send.message))
             for peer in send.to:
-                sizes[peer] = sizes.get(peer, 0) + size
-                contents.setdefault(peer, []).append(send.message)
+                if self._one_by_one:
+                    self._send_messages(peer, size, [send.message])
+                else:
+                    sizes[peer] = sizes.get(peer, 0) + size
+                    contents.setdefault(peer, []).append(send.message)
         for peer, messages in contents.items():
-            self.sent_bytes += sizes[peer]
-            self.sent_messages += len(messages)
-            self.cpu.spend(len(messages) * self._costs.message_s)
-            self._transmit(peer, sizes[peer], messages)
+            self._send_messages(peer, sizes[peer], messages)
+
+    def _send_messages(self, peer: int, size: int, messages: list[Any]) -> None:
+        self.sent_bytes += size
+        self.sent_messages += len(messages)
+        self.cpu.spend(len(messages) * self._costs.message_s)
+        self._transmit(peer, size, messages)
 
     def _transmit(self, target: int, size: int, content: list[Any]) -> None:
         sent_at = self.cpu.spend(self._costs.frame_s + size * self._costs.byte_s)

@@ -38,10 +38,11 @@ class PendingRead(msgspec.Struct):
 
 
 class Responses:
-    """The responses of one callback, which leave in one frame per client."""
+    """The responses of one callback, which leave in one frame per client, or ``one_by_one``."""
 
-    def __init__(self, send: Callable[[int, int, list[Any]], None]) -> None:
+    def __init__(self, send: Callable[[int, int, list[Any]], None], *, one_by_one: bool = False) -> None:
         self._send = send
+        self._one_by_one = one_by_one
         self._parts: dict[int, list[Any]] = {}
 
     def add(self, client: int | None, part: Any) -> None:
@@ -52,7 +53,8 @@ class Responses:
     def flush(self) -> None:
         """Send the queued responses."""
         for client, parts in self._parts.items():
-            self._send(client, sum(16 + len(getattr(part, "results", b"")) for part in parts), parts)
+            for frame in [[part] for part in parts] if self._one_by_one else [parts]:
+                self._send(client, sum(16 + len(getattr(part, "results", b"")) for part in frame), frame)
         self._parts.clear()
 
 

@@ -98,6 +98,7 @@ class Simulation:
         self._interrupted = False
         self._watchdogs: dict[int, DiskWatchdog] = {}
         self._blocked: set[tuple[int, int]] = set()
+        self._one_by_one = not shape.batching or bool(shape.simulated.get(ONE_BY_ONE))
         self.fault_events: list[FaultEvent] = []
         ids = range(1, shape.replicas + 1)
         for replica in ids:
@@ -117,7 +118,7 @@ class Simulation:
             send_frame=self._send,
             sync_mode=shape.sync_mode,
             durable=shape.durability == "sync",
-            one_by_one=bool(shape.simulated.get(ONE_BY_ONE)),
+            one_by_one=self._one_by_one,
             by_lease=shape.consistency == "lease",
         )
         self.replicas = {replica: self._new_replica(replica=replica) for replica in ids}
@@ -394,7 +395,8 @@ class Simulation:
             self.world,
             number,
             costs=self.costs,
-            batch_max=self.shape.batch_max,
+            batch_max=self.shape.command_operations_max,
+            one_by_one=self._one_by_one,
             # Reads go through the log for register protocols, and for protocols without another read mode.
             reads_in_log=capabilities.registers
             or (not stale and (self.shape.consistency == "log" or capabilities.reads == {"log"})),

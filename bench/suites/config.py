@@ -140,7 +140,9 @@ class ClusterShape(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     sync_mode: Literal["inline", "thread", "auto"] = "inline"
     """Whether fsync runs on the main loop or on a writer thread; with ``auto`` the replica chooses."""
     batch_max: int = 512
-    """Maximum operations of one session per command; 1 turns batching off."""
+    """Maximum operations of one session per command. With 1, concurrent commands still share slots and messages."""
+    batching: bool = True
+    """False turns all batching off: each operation gets its own command, slot, messages, frames and fsync."""
     consistency: Consistency = "linearizable"
     """Read consistency, or a specific read mode of the protocol."""
     options: dict[str, Scalar] = {}
@@ -149,7 +151,8 @@ class ClusterShape(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     """Further fields of the replicas' configuration."""
     simulated: dict[str, float] = {}
     """For simulated replicas: overrides of the calibrated costs by name (such as ``sync_s``), ``one_by_one = 1`` to
-    handle each message in its own iteration, and ``throttle``, the most operations per second of a closed-loop caller.
+    turn off all batching but that of ``batch_max``, and ``throttle``, the most operations per second of a closed-loop
+    caller.
     """
     driver: Literal["process", "docker", "namespace"] = "process"
     """Whether replicas run as local processes, in containers or in network namespaces."""
@@ -176,6 +179,11 @@ class ClusterShape(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     def runtime(self) -> str:
         """The name of the deployment driver in effect."""
         return "hosts" if self.hosts else self.driver
+
+    @property
+    def command_operations_max(self) -> int:
+        """The ``batch_max`` in effect."""
+        return self.batch_max if self.batching else 1
 
 
 class HistoryOptions(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -394,7 +402,9 @@ def validate_shape(shape: ClusterShape) -> None:
     if not 1 <= shape.replicas <= REPLICAS_MAX:
         raise SuiteError(f"cluster.replicas: {shape.replicas} is not between 1 and {REPLICAS_MAX}")
     if shape.batch_max < 1:
-        raise SuiteError(f"cluster.batch_max: {shape.batch_max} is less than 1 (1 turns batching off)")
+        raise SuiteError(f"cluster.batch_max: {shape.batch_max} is less than 1")
+    if not shape.batching and shape.sync_mode == "thread":
+        raise SuiteError("cluster.batching: cannot be off with sync_mode thread, which syncs several commits at once")
     if not shape.simulated.get("throttle", 0) >= 0:
         raise SuiteError("cluster.simulated.throttle: must be a positive rate, or 0 for no limit")
 

@@ -28,7 +28,7 @@ from replica.plugins import entry_points
 
 Digests = tuple[Literal["agree", "differ", "not compared"], str]
 
-SYNOD_TUNING: Final = frozenset({"batch_max", "sync_mode", "options", "node"})
+SYNOD_TUNING: Final = frozenset({"batch_max", "batching", "sync_mode", "options", "node"})
 """The fields of `ClusterShape` that configure only Synod's replicas."""
 
 

@@ -94,7 +94,8 @@ class SynodTarget(Target):
             replicas=self.replicas,
             durability=shape.durability,
             sync_mode=self._sync_mode,
-            batch_max=shape.batch_max,
+            batch_max=shape.command_operations_max,
+            batching=shape.batching,
             consistency=shape.consistency,
             topology=shape.topology,
             leader=shape.leader if self.led else "",
@@ -196,6 +197,8 @@ class SynodTarget(Target):
         shape = self.shape
         node = dict(shape.node)
         node |= {"durability": shape.durability, "sync_mode": shape.sync_mode, "batch_max": shape.batch_max}
+        if not shape.batching:
+            node["batching"] = False  # only then: an image of an earlier release does not know the field
         node.setdefault("enable_fault_injection", True)
         return Cluster.create(
             directory / "cluster",

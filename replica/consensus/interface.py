@@ -655,6 +655,10 @@ class Context(msgspec.Struct, frozen=True, kw_only=True):
     """Returns the feature level that all members are known to support. It may rise between steps. A protocol sends and
     writes nothing that needs a higher one, except in reply to a message of that level.
     """
+    batching: bool = True
+    """False in experiments without batching. A step then brings at most one message, command or read, and the option
+    ``batch_max`` is 1. Commands and reads that have queued inside the protocol should not share a message either.
+    """
 
 
 class Protocol(ABC):

@@ -37,7 +37,7 @@ class LogOptions(msgspec.Struct, frozen=True, kw_only=True):
     commit_delay_s: float = 0.005
     """Longest delay before a commit is announced, if no later message has piggybacked it."""
     batch_max: int = 4096
-    """Maximum operations in one slot; 1 disables batching. A command is never split."""
+    """Maximum operations in one slot. A command is never split."""
     batch_bytes_max: int = 1 << 20
     """Maximum bytes in one slot. A larger command gets a slot of its own."""
     window_slots: int = 1024

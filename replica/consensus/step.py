@@ -43,6 +43,7 @@ class StepState:
         self.randomness = context.randomness
         self.disk = context.disk
         self.feature_level = context.feature_level
+        self.batching = context.batching
         self.voting = context.voting
         self.leads_first = context.configuration.first_leaders[:1] == (context.replica,)
         """This replica should campaign without waiting for a timeout, if it has seen no election in this epoch."""

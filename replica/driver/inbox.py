@@ -82,6 +82,15 @@ class Inbox:
         self.taken_message_bytes, self.taken_command_bytes = message_bytes, command_bytes
         return events, operations
 
+    def take_message(self) -> list[Event]:
+        """Like `take`, but of the peers' messages only the oldest, and no command."""
+        sender, messages, size = self.received[0]
+        if len(messages) > 1:
+            share = size // len(messages)
+            self.received[0] = (sender, messages[1:], size - share)
+            self.received.appendleft((sender, messages[:1], share))
+        return self.take(1, 0)[0]
+
     def take_commands(self) -> list[Command]:
         """Remove and return all queued commands."""
         commands, self.commands, self.command_bytes = self.commands, [], 0

@@ -123,11 +123,13 @@ class ProtocolDriver:
         timeout_overrides: Mapping[str, float] | None = None,
         feature_level: Callable[[], int] = base_feature_level,
         footprints: FootprintSource | None = None,
+        batching: bool = True,
     ) -> None:
         """``stable`` builds a protocol's log reader; ``applied`` is the frontier of the recovered state.
 
         ``registers`` and ``objects`` are needed only by register and per-object protocols. ``timeout_overrides`` must
-        fit the current epoch, and apply in each later one that they fit. Raises `ConfigurationError`.
+        fit the current epoch, and apply in each later one that they fit. Without ``batching``, a protocol's option
+        ``batch_max`` is 1 at this replica. Raises `ConfigurationError`.
         """
         if timeout_overrides:
             overridden_options(
@@ -135,6 +137,7 @@ class ProtocolDriver:
             )
         self._timeout_overrides = timeout_overrides
         self._feature_level = feature_level
+        self._batching = batching
         self._find_protocol = find_protocol
         self._replica = replica
         self._stable = stable
@@ -163,6 +166,8 @@ class ProtocolDriver:
             with suppress(ConfigurationError):  # a decided epoch must be entered; the node's health check reports this
                 options = overridden_options(self.spec, configuration, self._timeout_overrides)
                 self.timeouts_overridden = True
+        if not self._batching and hasattr(options, "batch_max"):
+            options = msgspec.structs.replace(options, batch_max=1)
         self.options = options
         self.capabilities = self.spec.offers(options)
         adds_footprints = self.capabilities.footprints and self.capabilities.total_order
@@ -184,6 +189,7 @@ class ProtocolDriver:
                 objects=self._objects,
                 disk=self.disk,
                 feature_level=self._feature_level,
+                batching=self._batching,
             ),
             options,
         )

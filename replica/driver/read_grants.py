@@ -82,13 +82,16 @@ class ReadGrants(Generic[R]):
         self._next_token += 1
         return token
 
-    def request(self, events: list[Event], footprints: FootprintSource | None = None) -> bool:
+    def request(self, events: list[Event], footprints: FootprintSource | None = None, *, one: bool = False) -> bool:
         """Append read requests for the incoming reads to ``events``, with a token per kind of read or footprint.
 
-        With ``footprints``, a request that stands for several reads carries the union of theirs.
+        With ``footprints``, a request that stands for several reads carries the union of theirs. With ``one``, only
+        the oldest read is requested.
         Return True if responses can be computed ahead. Then `prepare` must be called once.
         """
         reads, self.incoming = self.incoming, []
+        if one:
+            reads, self.incoming = reads[:1], reads[1:]
         if self._footprint_of is not None:
             events += [
                 ReadRequested(self._token_for([read]), footprint)

@@ -35,6 +35,9 @@ while an iteration is SCHEDULED joins it. An iteration waits for a SCHEDULED com
 reply. IDLE -> SET -> (an iteration runs) STEPPED -> IDLE. If it fires while SET, no iteration came by itself, so it
 forces one.
 
+With batching off, which is for experiments, an iteration takes one message, command or read. The three kinds take
+turns, so that none starves. Each then has its own step, messages and commit.
+
 Invariants:
 
 1. A group is reported to the driver only after the host has reported it durable. Dependent messages, and replies that
@@ -52,7 +55,7 @@ from collections.abc import Callable, Sequence
 from math import inf
 from typing import Any, Final, NamedTuple
 
-from replica.consensus.interface import Admitted, Send, Write
+from replica.consensus.interface import Admitted, Event, Send, Write
 
 from .actions import (
     APPLY,
@@ -100,6 +103,7 @@ Mode = enum.Enum("Mode", "RUNNING QUIESCED SUSPENDED QUIESCED_AND_SUSPENDED HALT
 Callback = enum.Enum("Callback", "IDLE SCHEDULED")
 Applying = enum.Enum("Applying", "IDLE DEFERRED OVERDUE SCHEDULED RUNNING SLICING")
 Deferral = enum.Enum("Deferral", "IDLE SET STEPPED")
+Input = enum.Enum("Input", "MESSAGE COMMAND READ")
 
 # Python 3.11 looks an enum's member up four times slower than a global, and every put passes here.
 _RUNNING, _HALTED = Mode.RUNNING, Mode.HALTED
@@ -130,6 +134,8 @@ class SchedulerLimits(NamedTuple):
     """Backpressure: no iteration runs while more than this waits behind a sliced apply."""
     eager_apply_operations: int = EAGER_APPLY_OPERATIONS
     unsynced_bytes_max: int = UNSYNCED_BYTES_MAX
+    batching: bool = True
+    """If False, an iteration takes one message, command or read."""
 
 
 class Probes(NamedTuple):
@@ -164,6 +170,8 @@ class Scheduler:
         self._has_local_writes, self._has_observers, self._commits_inline = probes
         self._applies_before_steps = not driver.capabilities.total_order
         self._operations_budget = limits.operations_max
+        self._input_order = list(Input)
+        """Without batching: the kinds of input, the least recently served first."""
         self._sends: list[Send] = []
         self._writes: list[Write] = []
         self._uncommitted_group = 0
@@ -244,13 +252,33 @@ class Scheduler:
         if inbox.control and any(isinstance(event, Admitted) for event in inbox.control):
             # Later protocol instances must vote, even if a seal hides the event from the current one.
             self._driver.voting = True
-        operations_max = self._operations_budget if inbox.commands and self._may_propose() else 0
-        events, self.operations = inbox.take(self._limits.events_max, operations_max)
-        speculative = grants.incoming and grants.request(events, self._driver.footprints)
+        if self._limits.batching:
+            operations_max = self._operations_budget if inbox.commands and self._may_propose() else 0
+            events, self.operations = inbox.take(self._limits.events_max, operations_max)
+            speculative = grants.incoming and grants.request(events, self._driver.footprints)
+        else:
+            events, self.operations, speculative = self._take_one()
         result = self._driver.step(now, events)
         self.events, self.group = len(events), result.group
         self.backpressure.on_step(result.group, self.events)
         return [SCHEDULE_PREPARE, *self._dispatch(result)] if speculative else self._dispatch(result)
+
+    def _take_one(self) -> tuple[list[Event], int, bool]:
+        """Take the control events and one input. Return the events, their operations, and whether to prepare a read."""
+        inbox, grants = self.inbox, self._grants
+        waiting = {
+            Input.MESSAGE: inbox.received,
+            Input.COMMAND: inbox.commands and self._may_propose(),
+            Input.READ: grants.incoming,
+        }
+        kind = next((kind for kind in self._input_order if waiting[kind]), None)
+        if kind is not None:
+            self._input_order.remove(kind)
+            self._input_order.append(kind)
+        if kind is Input.MESSAGE:
+            return inbox.take_message(), 0, False
+        events, operations = inbox.take(0, int(kind is Input.COMMAND))
+        return events, operations, kind is Input.READ and grants.request(events, self._driver.footprints, one=True)
 
     def on_stepped(self, seconds: float) -> list[Action]:
         """The iteration has ended, and took ``seconds``."""

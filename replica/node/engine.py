@@ -135,7 +135,7 @@ class Engine:
             self,
             cluster=config.cluster,
             limits=config.limits,
-            batch_max=config.batch_max,
+            batch_max=config.command_operations_max,
             metrics=metrics,
             watches=self.watches,
             read_mode=config.reads,
@@ -199,6 +199,7 @@ class Engine:
                 objects=self,
                 timeout_overrides=config.protocol.timeout_overrides,
                 feature_level=lambda: self.features.level,
+                batching=config.batching,
             )
         except ConfigurationError as error:
             raise BadDataDirectory(f"{config.data}: {error}") from error
@@ -223,6 +224,7 @@ class Engine:
             on_leases=self.duties.leases_changed,
             clock=now,
             limits=config.limits,
+            batching=config.batching,
             metrics=self.metrics,
             lag=self.lag,
             fail=self.fail,
@@ -420,6 +422,7 @@ class Engine:
         leader, leader_address = self.leader()
         unbatched = not self._total_order and configuration.options.get("batch_max") == 1
         batch_max = 1 if unbatched else self.config.batch_max
+        run_operations_max = min(limits.run_operations_max, BATCH_COMMANDS * batch_max) if self.config.batching else 1
         return wire.ServerFrame.Welcome(
             wire_version=wire.WIRE_VERSION,
             cluster=self.config.cluster,
@@ -429,7 +432,7 @@ class Engine:
             limits=wire.Limits(
                 key_bytes_max=KEY_BYTES_MAX if self.features.level > BASE_LEVEL else BASE_KEY_BYTES_MAX,
                 value_bytes_max=VALUE_BYTES_MAX if self.features.level > BASE_LEVEL else BASE_VALUE_BYTES_MAX,
-                run_operations_max=min(limits.run_operations_max, BATCH_COMMANDS * batch_max),
+                run_operations_max=run_operations_max,
                 frame_bytes_max=limits.frame_bytes_max,
                 session_window=limits.session_operations_max,
                 transaction_operations_max=TRANSACTION_OPERATIONS_MAX,

@@ -102,6 +102,7 @@ class PeerLink:
         positions: LogPositions,
         frames_received: Callable[[], int],
         feature_level: Callable[[], int] = lambda: BASE_LEVEL,
+        batching: bool = True,
     ) -> None:
         """``flush_soon`` schedules a `flush` for the end of the iteration. ``frames_received`` counts frames of all
         peers.
@@ -125,6 +126,8 @@ class PeerLink:
         self._flush_soon = flush_soon
         self._positions = positions
         self._feature_level = feature_level
+        self._frame_target_bytes = FRAME_TARGET_BYTES if batching else 0
+        """A frame holds at least one message."""
         self._queue: list[bytes] = []
         self._queue_bytes = 0
         self._queue_epoch = 0
@@ -263,14 +266,14 @@ class PeerLink:
     def _take(self) -> bytes:
         """Encode as much of the queue as fits in one frame."""
         batch = self._queue
-        if self._queue_bytes <= FRAME_TARGET_BYTES:
+        if self._queue_bytes <= self._frame_target_bytes:
             self._queue = []
             self._queue_bytes = 0
         else:
             size, count = 0, 0
             for data in batch:
                 size += len(data) + MESSAGE_OVERHEAD_BYTES
-                if count and size > FRAME_TARGET_BYTES:
+                if count and size > self._frame_target_bytes:
                     size -= len(data) + MESSAGE_OVERHEAD_BYTES
                     break
                 count += 1

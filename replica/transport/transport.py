@@ -82,13 +82,16 @@ class Transport:
         services: Callable[[Server], None] = lambda _server: None,
         news: LogPositions | None = None,
         feature_level: Callable[[], int] = lambda: BASE_LEVEL,
+        batching: bool = True,
     ) -> None:
         """Create the transport. ``listen`` is ``host:port``, with port 0 for any.
 
         ``randomness`` is for backoff and injected faults. ``services`` adds further peer services to the listener.
         ``news`` holds the log positions that peers exchange to detect rolled-back disks. ``feature_level`` returns the
-        cluster's level; peers that do not support it are refused, in both directions.
+        cluster's level; peers that do not support it are refused, in both directions. Without ``batching``, each
+        message has a frame of its own.
         """
+        self._batching = batching
         self._feature_level = feature_level
         self._positions = news if news is not None else LogPositions()
         self._services = services
@@ -197,6 +200,7 @@ class Transport:
                     frames_received=lambda: self._inbound.counters.frames,
                     positions=self._positions,
                     feature_level=self._feature_level,
+                    batching=self._batching,
                 )
                 link.set_fault(self._fault_towards(replica))
                 self._links[replica] = link

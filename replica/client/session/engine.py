@@ -261,7 +261,8 @@ class SessionEngine(Generic[T]):
             resending = writes.unsent or reads.unsent
         if not resending:
             # Lingering writes join a frame that carries retransmitted writes anyway.
-            if queued and (frame.runs or not writes.batching.should_linger(now, queued)):
+            at_once = frame.runs or not frames.limits.batching
+            if queued and (at_once or not writes.batching.should_linger(now, queued)):
                 capacity = writes.send(frame, capacity)
             if reading:
                 reads.send(frame, capacity)

@@ -190,6 +190,11 @@ class Limits(msgspec.Struct, frozen=True):
     frame_bytes_max: int = 4 << 20
     session_window: int = SESSION_WINDOW
 
+    @property
+    def batching(self) -> bool:
+        """False if the replica takes one operation per batch. Each then leaves at once, in a frame of its own."""
+        return self.run_operations_max > 1
+
 
 class FrameBuilder(Generic[T]):
     """State shared by writes and reads: the frame being built, its limits, and the list of completions."""

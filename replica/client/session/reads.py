@@ -104,7 +104,7 @@ class ReadTracker(Generic[T]):
             if not queue.operations:
                 continue
             is_local = consistency == Consistency.STALE or consistency & LOCAL
-            batching = None if alone or is_local else self.batching[consistency]
+            batching = None if alone or is_local or not self._frames.limits.batching else self.batching[consistency]
             # Local and large reads are answered individually, so lingering gains nothing.
             if batching is None or not batching.should_linger(self._frames.now):
                 capacity = self._send(frame, capacity, consistency, queue, batching, alone=alone)
@@ -123,6 +123,8 @@ class ReadTracker(Generic[T]):
         frames = self._frames
         batch_size = 1 if alone else min(frames.limits.run_operations_max, self._batch_size)
         while queue.operations and self._outstanding < READS_OUTSTANDING_MAX:
+            if not frames.limits.batching and (frame.runs or frame.reads):
+                break
             slots = min(batch_size, READS_OUTSTANDING_MAX - self._outstanding)
             taken = frames.without_abandoned(queue.take(slots))
             if not taken.operations:

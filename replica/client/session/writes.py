@@ -204,7 +204,7 @@ class WriteTracker(Generic[T]):
         limits = frames.limits
         window_end = acknowledged + limits.session_window
         enough_at = capacity - target // 2 if target else -inf
-        while queue.operations and capacity > enough_at:
+        while queue.operations and capacity > enough_at and (limits.batching or not frame.runs):
             slots = min(window_end - self._next_sequence + 1, limits.run_operations_max)
             if slots <= 0:
                 break

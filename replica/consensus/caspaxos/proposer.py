@@ -100,7 +100,8 @@ class Proposer:
         queue = self._waiting[key]
         reads = _only_reads(queue[0])
         commands: list[Command] = []
-        while queue and len(commands) < BATCH_MAX and (not reads or _only_reads(queue[0])):
+        batch_max = BATCH_MAX if self._state.batching else 1
+        while queue and len(commands) < batch_max and (not reads or _only_reads(queue[0])):
             commands.append(queue.popleft())
         if not queue:
             del self._waiting[key]

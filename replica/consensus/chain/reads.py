@@ -2,37 +2,49 @@
 
 from __future__ import annotations
 
+import msgspec
+
 from replica.consensus.interface import GrantRead, Reason, RejectRequest, ReplicaId
 from replica.consensus.step import StepState
 
 from .messages import CommitQuery, CommitReply, View
 
 
+class Query(msgspec.Struct):
+    """A request for a read index, on behalf of reads that arrived before it was sent."""
+
+    tokens: list[int]
+    round: int
+    view: int
+    missing: set[ReplicaId]
+    index: int = 0
+    asked_at: float = 0.0
+    only_tail_asked: bool = False
+
+
 class Reads:
-    """The reads waiting here. One query is in flight at a time, for all reads that arrived before it was sent."""
+    """The reads waiting here. They share one query at a time; without batching, each has its own at once."""
 
     def __init__(self, state: StepState, reads_max: int, *, leases: bool) -> None:
         self._leases = leases
         self._state = state
         self._reads_max = reads_max
         self._arrived: list[int] = []
-        self._asked: list[int] = []
+        self._queries: dict[int, Query] = {}
+        """The queries in flight, by round."""
         self._round = state.incarnation << 32
-        self._number = -1
-        self._missing: set[ReplicaId] = set()
-        self._index = 0
-        self._asked_at = 0.0
-        self._only_tail_asked = False
-
-    @property
-    def waiting(self) -> int:
+        self.waiting = 0
         """The number of reads without an index."""
-        return len(self._arrived) + len(self._asked)
 
     def grant_all(self, index: int) -> None:
         """Grant the waiting reads at an index that covers everything decided until now."""
-        self._state.effects.reads.extend(GrantRead(token, index) for token in (*self._asked, *self._arrived))
-        self._asked, self._arrived = [], []
+        asked = [token for query in self._queries.values() for token in query.tokens]
+        self._grant([*asked, *self._arrived], index)
+        self._queries, self._arrived = {}, []
+
+    def _grant(self, tokens: list[int], index: int) -> None:
+        self._state.effects.reads.extend(GrantRead(token, index) for token in tokens)
+        self.waiting -= len(tokens)
 
     def on_read(self, token: int) -> None:
         """Enqueue a read, or reject it if too many are waiting."""
@@ -40,43 +52,50 @@ class Reads:
             self._state.effects.refused_reads.append(RejectRequest(token, Reason.OVERLOADED))
         else:
             self._arrived.append(token)
+            self.waiting += 1
 
     def on_commit_reply(self, sender: ReplicaId, message: CommitReply) -> None:
-        if self._asked and message.round == self._round and message.number == self._number:
-            self._missing.discard(sender)
-            self._index = max(self._index, message.decided)
+        query = self._queries.get(message.round)
+        if query is not None and message.number == query.view:
+            query.missing.discard(sender)
+            query.index = max(query.index, message.decided)
             if message.leased:
-                self._missing.clear()
-            elif self._only_tail_asked:
-                self._ask()
+                query.missing.clear()
+            elif query.only_tail_asked:
+                self._ask(query)
 
     def advance(self, view: View, own: int | None, timeout_s: float) -> None:
         """Grant the confirmed reads and query for the rest. ``own`` is this replica's own reply, if it has one yet."""
         state = self._state
-        if self._asked and self._number == view.number and own is not None and not self._missing:
-            index = max(self._index, own)
-            state.effects.reads.extend(GrantRead(token, index) for token in self._asked)
-            self._asked = []
-        if (self._asked and self._number != view.number) or (self._arrived and not self._asked):
-            self._asked += self._arrived
-            self._arrived = []
-            self._round += 1
-            self._number, self._index = view.number, 0
-            self._missing = set(view.members) - {state.replica}
-            if self._leases and view.members[-1] != state.replica:
-                self._ask_tail(view.members[-1])
-            else:
-                self._ask()
-            if not self._missing and own is not None:
-                self.advance(view, own, timeout_s)
-        elif self._asked and state.now >= self._asked_at + timeout_s:
-            self._ask()  # keep the round, so that slow replies still count
+        outdated: list[int] = []
+        for query in list(self._queries.values()):
+            if query.view != view.number:
+                outdated += self._queries.pop(query.round).tokens
+            elif own is not None and not query.missing:
+                self._grant(self._queries.pop(query.round).tokens, max(query.index, own))
+            elif state.now >= query.asked_at + timeout_s:
+                self._ask(query)  # keep the round, so that slow replies still count
+        if not (outdated or self._arrived) or (state.batching and self._queries):
+            return
+        tokens, self._arrived = outdated + self._arrived, []
+        for batch in [tokens] if state.batching else [[token] for token in tokens]:
+            self._begin_query(batch, view, own)
 
-    def _ask_tail(self, tail: ReplicaId) -> None:
-        self._asked_at, self._only_tail_asked = self._state.now, True
-        self._state.send(tail, CommitQuery(self._number, self._round))
+    def _begin_query(self, tokens: list[int], view: View, own: int | None) -> None:
+        state = self._state
+        self._round += 1
+        query = Query(tokens, self._round, view.number, set(view.members) - {state.replica})
+        if not query.missing and own is not None:
+            self._grant(tokens, own)
+            return
+        self._queries[query.round] = query
+        if self._leases and view.members[-1] != state.replica:
+            query.asked_at, query.only_tail_asked = state.now, True
+            state.send(view.members[-1], CommitQuery(query.view, query.round))
+        else:
+            self._ask(query)
 
-    def _ask(self) -> None:
-        self._asked_at, self._only_tail_asked = self._state.now, False
-        for member in sorted(self._missing):
-            self._state.send(member, CommitQuery(self._number, self._round))
+    def _ask(self, query: Query) -> None:
+        query.asked_at, query.only_tail_asked = self._state.now, False
+        for member in sorted(query.missing):
+            self._state.send(member, CommitQuery(query.view, query.round))

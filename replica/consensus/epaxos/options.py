@@ -20,8 +20,8 @@ class EPaxosOptions(msgspec.Struct, frozen=True, kw_only=True):
     fast_path: bool = True
     """False forces every command onto the slow path, to measure what the fast path gains."""
     batch_max: int = 4096
-    """Maximum operations in one instance; 1 disables batching. A batch interferes as the union of its commands. A
-    command is never split.
+    """Maximum operations in one instance. A batch interferes as the union of its commands. A command is never
+    split.
     """
     batch_bytes_max: int = 1 << 20
     """Maximum bytes in one instance. A larger command gets an instance of its own."""

@@ -167,6 +167,7 @@ class Replication:
         if self._unsent and (
             slot != self._unsent_first + len(self._unsent)
             or self._unsent_bytes + len(value) > state.options.chunk_bytes_max
+            or not state.batching
         ):
             self._flush()
         if not self._unsent:

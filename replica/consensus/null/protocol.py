@@ -39,7 +39,7 @@ class NullOptions(msgspec.Struct, frozen=True, kw_only=True):
     """Options of the null protocol: batch and queue limits."""
 
     batch_max: int = 4096
-    """Maximum operations in one slot; 1 disables batching. A command is never split."""
+    """Maximum operations in one slot. A command is never split."""
     batch_bytes_max: int = 1 << 20
     """Maximum payload bytes in one slot. A larger command gets a slot of its own."""
     queue_max: int = 65536

@@ -147,7 +147,7 @@ class Replication:
     def _append(self, value: bytes, commands: tuple[Command, ...] | None) -> None:
         state, log = self._state, self._log
         assert log.seal is None, "an append after the seal"
-        if self._unsent and self._unsent_bytes + len(value) > state.options.chunk_bytes_max:
+        if self._unsent and (self._unsent_bytes + len(value) > state.options.chunk_bytes_max or not state.batching):
             self._flush()
         index = log.append(state.term, value, commands)
         self.pipeline.add(index, len(value))

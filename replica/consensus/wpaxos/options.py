@@ -38,7 +38,7 @@ class WPaxosOptions(msgspec.Struct, frozen=True, kw_only=True):
     retransmit_s: float = 0.25
     """Retransmission interval for unanswered requests."""
     batch_max: int = 4096
-    """Maximum operations in one slot; 1 disables batching. A command is never split."""
+    """Maximum operations in one slot. A command is never split."""
     batch_bytes_max: int = 1 << 20
     """Maximum bytes in one slot. A larger command gets a slot of its own."""
     window_slots: int = 64

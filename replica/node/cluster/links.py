@@ -79,7 +79,7 @@ class PeerLinks:
         self.may_send = False
         """The rollback check is over."""
         config = engine.config
-        self._spare_interval_s = config.spare_interval_ms / 1000 if config.batch_max > 1 else 0.0
+        self._spare_interval_s = config.spare_interval_ms / 1000 if config.command_operations_max > 1 else 0.0
         self._gateways: dict[ReplicaId, float] = {}
         """Peers whose gateways have read here, and until when they are not paced."""
         self._stored_levels: FeatureLevels | None = None
@@ -119,6 +119,7 @@ class PeerLinks:
             services=self.peer_sessions.add_to,
             news=LogPositions(storage.log, self.validator.disks.reported_commits),
             feature_level=lambda: engine.features.level,
+            batching=engine.config.batching,
         )
         if engine.config.enable_fault_injection:
             try:

@@ -344,10 +344,16 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     that the protocol supports.
     """
     batch_max: int = 512
-    """Maximum number of a session's operations that are proposed as one command. 1 disables batching."""
+    """Maximum number of a session's operations that are proposed as one command. With 1, concurrent commands still
+    share slots, messages and syncs.
+    """
+    batching: bool = True
+    """False is for experiments: each operation gets its own command, slot, messages and sync, whatever ``batch_max``
+    and the protocol's options say. Syncs then run inline.
+    """
     spare_interval_ms: float = 10.0
     """A busy leader sends one batched frame per interval to followers outside its fastest quorum. They sync less often,
-    and lag by up to this time. 0, or ``batch_max = 1``, sends everything at once.
+    and lag by up to this time. 0 sends everything at once, as do ``batch_max = 1`` and ``batching = false``.
     """
     security: SecurityConfig = SecurityConfig()
     """TLS and tokens."""
@@ -381,6 +387,11 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     member is replaced at the same peer address. The replacement takes its id from its data directory, and has the
     addresses that are given here for the member that it replaced.
     """
+
+    @property
+    def command_operations_max(self) -> int:
+        """The ``batch_max`` in effect."""
+        return self.batch_max if self.batching else 1
 
     def member(self, replica: int) -> MemberConfig | None:
         """Return the member with this id, or None."""

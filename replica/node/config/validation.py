@@ -219,7 +219,9 @@ def _check_limits(config: NodeConfig) -> None:
             f"spare_interval_ms: {config.spare_interval_ms:g} is not from 0 to {SPARE_INTERVAL_MS_MAX}"
         )
     if config.batch_max < 1:
-        raise ConfigurationError(f"batch_max: {config.batch_max} is less than 1 (1 turns batching off)")
+        raise ConfigurationError(f"batch_max: {config.batch_max} is less than 1")
+    if not config.batching and config.sync_mode == "thread":
+        raise ConfigurationError("batching: cannot be off with sync_mode thread, which syncs several commits at once")
     for table, struct in (("limits", config.limits), ("storage", config.storage)):
         for field in msgspec.structs.fields(type(struct)):
             value = getattr(struct, field.name)

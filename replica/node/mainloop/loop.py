@@ -60,6 +60,7 @@ class MainLoop:
         lag: LagMonitor,
         fail: Callable[[BaseException], None],
         detached_base: int,
+        batching: bool = True,
     ) -> None:
         """``on_leases`` is called after leases were granted or renewed, and ``fail`` after an error has halted the
         loop.
@@ -97,6 +98,7 @@ class MainLoop:
                 limits.turn_operations_max,
                 limits.queued_bytes_max,
                 unsynced_bytes_max=limits.unsynced_bytes_max,
+                batching=batching,
             ),
             Probes(
                 has_local_writes=partial(getattr, sessions.writes, "in_flight_operations"),

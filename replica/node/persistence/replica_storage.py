@@ -70,7 +70,7 @@ class ReplicaStorage:
             engine.load_state(self._recover_state())
             self.writer = GroupWriter(
                 storage.log,
-                mode=engine.config.sync_mode,
+                mode=engine.config.sync_mode if engine.config.batching else "inline",
                 deliver=asyncio.get_running_loop().call_soon_threadsafe,
                 on_durable=self._durable,
                 on_failure=engine.fail,
