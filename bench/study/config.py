@@ -11,6 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from bench.results import Scalar
+from bench.simulated.simulation import THROTTLE
 from bench.suites.config import SuiteError
 from replica.textfiles import parse_toml
 
@@ -57,7 +58,7 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     answered: Literal["executed", "committed"] = "executed"
     """When an EPaxos operation counts as complete."""
     framework: bool = False
-    """Use the per-message cost of the study's model, and no other costs."""
+    """Turn batching off, and use the per-message cost of the study's model and no other costs."""
     request_messages: float = 0.0
     """With ``framework``: the extra cost of a client request, in messages."""
     cost_factors: dict[str, float] = {}
@@ -65,11 +66,15 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
 
 
 class StudyLoad(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """What a figure adds to the study's configuration. It can change neither the cluster nor a single series."""
+    """What a figure adds to the study's configuration. It holds for all series alike."""
 
     load: dict[str, Any] = {}
     changes: dict[str, Any] = {}
     values: list[Scalar] = []
+    options: dict[str, Scalar] = {}
+    """Protocol options, for the series that have them."""
+    throttle: float = 0.0
+    """The most operations per second of a caller; 0 for the shared limit."""
 
 
 class StudyFigure(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -154,7 +159,10 @@ def _with_study_setting(figure: StudyFigure, shared: Setting) -> StudyFigure:
     own = figure.study
     if own is None:
         return figure
-    setting = replace(shared, load=shared.load | own.load, changes=own.changes, values=own.values)
+    cluster = {**shared.cluster, "options": own.options}
+    if own.throttle:
+        cluster["simulated"] = {**cluster["simulated"], THROTTLE: own.throttle}
+    setting = replace(shared, cluster=cluster, load=shared.load | own.load, changes=own.changes, values=own.values)
     return replace(figure, settings=[setting, *figure.settings])
 
 

@@ -13,7 +13,6 @@ from bench.model.message_costs import STUDY_FIGURES
 from bench.model.rounds import round_of, service_ms
 from bench.results import Scalar
 from bench.simulated.costs import Costs
-from bench.simulated.simulation import ONE_BY_ONE
 from bench.study import commits
 from bench.study.config import BASE, Series, Setting, StudyFigure
 from bench.suites.config import SECONDS_MIN, ClusterShape, Suite, SuiteError, parse_suite
@@ -213,7 +212,8 @@ def _cluster(figure: StudyFigure, setting: Setting, series: Series, spec: Protoc
         costs = framework_costs()
         costs["serve_s"] = setting.request_messages * costs["frame_s"]
         costs["frame_s"] *= setting.cost_factors.get(series.name, 1.0)
-        cluster["simulated"] = {**cluster.get("simulated", {}), ONE_BY_ONE: 1.0, **costs}
+        cluster["batching"] = False
+        cluster["simulated"] = {**cluster.get("simulated", {}), **costs}
     return cluster
 
 
