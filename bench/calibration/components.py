@@ -7,7 +7,7 @@ Every constant of `Calibration` comes from a component that runs in isolation:
 - *rounds, synced_rounds*: a transport sends a frame to two or four peers on this machine and awaits the replies; the
   same with every process syncing a log first (`bench.micro.micro_round`); and a log alone.
 - *client, served, synced*: latency and CPU time of one client and a single replica (protocol ``null``), with and
-  without fsync, with single operations, with large batches and with batching off.
+  without fsync, with single operations, with large batches and with one operation per command.
 - *wake*: what that replica's latency gains beyond the link's delay if its client is in another region.
 - *state machine*: applying batches to LMDB, including state commits (`bench.micro.micro_kv`).
 - *log*: unsynced log commits of few and of many operations (`bench.micro.micro_log`).
@@ -70,7 +70,7 @@ BATCHES: Final = (1, 64, 512)
 """Operations in flight against a single replica."""
 
 UNBATCHED: Final = 256
-"""Operations in flight with batching off."""
+"""Operations in flight when each is a command of its own."""
 
 SYNC_ROUNDS: Final = 200
 """Rounds with synced logs, per cluster size and value size."""

@@ -150,6 +150,11 @@ def by_formula(figure: StudyFigure, views: Views) -> list[tuple[Series, float, f
     ]
 
 
+def has_peaked(figure: StudyFigure, views: Views, series: Series, setting: str) -> bool:
+    """Return False if the highest throughput of a series' curve is only a lower bound."""
+    return _Comparison(figure, views, []).has_peaked(series, setting, "")
+
+
 class _Comparison:
     """Looks up one figure's runs and published values."""
 
@@ -197,9 +202,9 @@ class _Comparison:
             against = self.peak_rate(reference, name, value) if relative else 1.0
             if peak is not None and against:
                 result[name] = peak / against
-                if not self._has_peaked(series, name, value):
+                if not self.has_peaked(series, name, value):
                     without_peak[name] = f"at least {number(peak)} operations/s"
-                elif relative and not self._has_peaked(reference, name, value):
+                elif relative and not self.has_peaked(reference, name, value):
                     without_peak[name] = f"{number(peak)} operations/s"
         if relative and expected is not None:
             published /= expected.rate[_values(expected).index(value)]
@@ -253,11 +258,11 @@ class _Comparison:
         points = view.of(series.label) if self._figure.shows == "curve" else [view.at(series.label, value)]
         return max((point.throughput.mean for point in points if point is not None and point.throughput), default=None)
 
-    def _has_peaked(self, series: Series, setting: str, value: Scalar) -> bool:
+    def has_peaked(self, series: Series, setting: str, value: Scalar) -> bool:
         """Return True if the highest load added no throughput or, without batching, a CPU was full."""
         view = self._views[experiment_name(self._figure.name, setting)]
         curve = [point.throughput.mean for point in view.of(series.label) if point.throughput]
-        if self._figure.shows == "curve" and curve[-1] <= (1 + PEAK_GAIN) * max(curve[:-1], default=0.0):
+        if self._figure.shows == "curve" and curve and curve[-1] <= (1 + PEAK_GAIN) * max(curve[:-1], default=0.0):
             return True
         point = self._point(series, setting, value)
         return self._settings[setting].framework and point is not None and all(map(_is_cpu_bound, point.usable))

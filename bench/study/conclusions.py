@@ -13,6 +13,9 @@ from bench.results import Scalar
 from bench.study.comparison import Row
 from bench.study.config import CONFIGURATIONS
 
+TIE: Final = 0.05
+"""A ratio that is this close to 1 names no winner. Each point is a single run."""
+
 
 class Conclusion(msgspec.Struct, frozen=True, kw_only=True):
     """A claim that holds if the ratio of ``series`` to each of its ``rivals`` lies between the bounds."""
@@ -94,7 +97,7 @@ def conclusion_table(rows_by_figure: Mapping[str, Sequence[Row]]) -> ConclusionT
         ]
         if {row.series.name for row in rows} == names:
             outcomes = [_outcome(conclusion, rows, setting) for setting in CONFIGURATIONS]
-            lines.append([conclusion.claim, conclusion.test, f"{_ratio(conclusion, rows, None):.2f}", *outcomes])
+            lines.append([conclusion.claim, conclusion.test, f"{_ratio(conclusion, rows, None)[0]:.2f}", *outcomes])
     return ConclusionTable(["conclusion", "test", "the paper", *CONFIGURATIONS.values()], lines)
 
 
@@ -103,13 +106,16 @@ def _outcome(conclusion: Conclusion, rows: Sequence[Row], setting: str) -> str:
         return "not run"
     if any(setting in row.without_peak for row in rows):
         return "undecided: no peak"
-    ratio = _ratio(conclusion, rows, setting)
+    ratio, rival = _ratio(conclusion, rows, setting)
+    names_a_winner = 1 in {conclusion.above, conclusion.below}
+    if names_a_winner and abs(ratio - 1) <= TIE:
+        return f"tie with {rival} ({ratio:.2f})"
     verdict = "reproduced" if conclusion.above < ratio < conclusion.below else "not reproduced"
     return f"{verdict} ({ratio:.2f})"
 
 
-def _ratio(conclusion: Conclusion, rows: Sequence[Row], setting: str | None) -> float:
-    """Return the ratio that is least favourable to the claim; without a setting, that of the published values."""
+def _ratio(conclusion: Conclusion, rows: Sequence[Row], setting: str | None) -> tuple[float, str]:
+    """Return the ratio that is least favourable to the claim, and its rival. Without a setting, the published one."""
 
     def mean(name: str) -> float:
         own = [row for row in rows if row.series.name == name]
@@ -117,5 +123,5 @@ def _ratio(conclusion: Conclusion, rows: Sequence[Row], setting: str | None) -> 
             return 1.0  # the other throughputs are multiples of this one
         return fmean(row.published if setting is None else row.found[setting] for row in own)
 
-    ratios = [mean(conclusion.series) / mean(rival) for rival in conclusion.rivals]
+    ratios = [(mean(conclusion.series) / mean(rival), rival) for rival in conclusion.rivals]
     return min(ratios) if conclusion.above else max(ratios)

@@ -1,7 +1,7 @@
 """Plots for the study's page: our results as solid lines and bars, beside the reference values.
 
 A reference is drawn as no more than it is. Published points are hollow markers, not joined. A peak throughput and an
-idle latency were measured at different loads, so each is a mark on its own axis. A lower bound is an arrow, and a value
+idle latency were measured at different loads, so each is a mark in its own panel. A lower bound is an arrow, and a value
 of the model a bar.
 
 The plots are inline SVG, so their foreground and background colours follow the page's light or dark theme.
@@ -20,10 +20,11 @@ from matplotlib.path import Path
 
 from bench.model.figures import FIGURES
 from bench.report.axes import WIDTH, use_log_ticks, use_plain_ticks
+from bench.report.formatting import number
 from bench.report.plot_selection import PlotSpec
 from bench.report.style import INK, Palette, figure, render
 from bench.report.views import ExperimentView
-from bench.study.comparison import Row, latency_ms
+from bench.study.comparison import Row, has_peaked, latency_ms
 from bench.study.config import BASE, Published, Series, StudyFigure, published
 from bench.study.scalability import CoreScaling
 from bench.study.suite import experiment_name
@@ -46,7 +47,6 @@ ARROW: Final = Path([(-0.3, 0), (0.3, 0), (0, 0), (0, 1), (-0.3, 0.6), (0, 1), (
 """Points up from the value."""
 LOWER_BOUND: Final[Style] = {**POINT, "marker": ARROW, "markersize": 22, "markeredgewidth": 1.4}
 MODEL: Final[Style] = {**POINT, "marker": "_", "markersize": 14, "markeredgewidth": 2}
-PEAK: Final[Style] = {"linestyle": "--", "linewidth": 0.9, "zorder": 2}
 IDLE: Final[Style] = {**POINT, "marker": 5, "markersize": 8, "markerfacecolor": None, "clip_on": False}
 
 
@@ -114,31 +114,42 @@ def _measured_series(spec: StudyFigure, views: Views, drawn: Sequence[str]) -> l
 
 
 def _curves(spec: StudyFigure, views: Views, drawn: Sequence[str], _: Sequence[Row], palette: Palette) -> Any:
-    """Plot latency against throughput. The published peak is a vertical line, and the idle latency a caret."""
+    """Plot latency against throughput, and below that each curve's peak as a bar.
+
+    Throughput is linear, with a scale for each setting: batching multiplies it by far more than the protocols differ.
+    """
     series = _measured_series(spec, views, drawn)
-    with figure(WIDTH, 4.6, 1, len(drawn), sharex=True, sharey=True) as (fig, grid):
-        for axes, name in zip(grid[0], drawn, strict=True):
+    with figure(WIDTH, 7.0, 2, len(drawn), sharex="col", sharey="row") as (fig, grid):
+        for above, below, name in zip(grid[0], grid[1], drawn, strict=True):
             view = views[experiment_name(spec.name, name)]
             idle = views.get(experiment_name(spec.name, name, idle=True))
-            for each in series:
+            for position, each in enumerate(series):
+                colour = palette.colour(each.label)
                 points = [p for p in [idle.at(each.label, "") if idle else None, *view.of(each.label)] if p is not None]
                 usable = [(p.throughput.mean, p.mean.mean) for p in points if p.throughput and p.mean]
                 if usable:
-                    colour, marker = palette.colour(each.label), palette.marker(each.label)
-                    axes.plot(*zip(*usable, strict=True), color=colour, marker=marker, zorder=3)
+                    above.plot(*zip(*usable, strict=True), color=colour, marker=palette.marker(each.label), zorder=3)
+                    peak = max(rate for rate, _ in usable)
+                    bar = below.barh([position], [peak], 0.7, color=colour, alpha=0.6, zorder=3)
+                    text = number(peak) if has_peaked(spec, views, each, name) else f"at least {number(peak)}"
+                    below.bar_label(bar, [text], label_type="center", color=INK, fontsize="small", zorder=6)
                 reference = _published_series(spec, each)
                 if reference is not None and reference.rate and reference.ms:
-                    axes.axvline(reference.rate[0], color=palette.colour(each.label), **PEAK)
-                    on_axis = axes.get_yaxis_transform()
-                    axes.plot([0], reference.ms, color=palette.colour(each.label), transform=on_axis, **IDLE)
-            axes.set_xscale("log")
-            axes.set_yscale("log")
-            axes.set_title(_wrap(spec.setting(name).description))
-            axes.set_xlabel("throughput, operations/s (log)")
-        use_log_ticks(grid[0][0].xaxis)  # the panels share both axes
+                    below.plot(reference.rate, [position], color=INK, **POINT)
+                    above.plot([0], reference.ms, color=colour, transform=above.get_yaxis_transform(), **IDLE)
+            above.set_yscale("log")
+            above.set_title(_wrap(spec.setting(name).description))
+            below.set_xlim(left=0)
+            use_plain_ticks(below.xaxis)
+            below.locator_params(axis="x", nbins=4)
+            below.grid(visible=False, axis="y")
+            below.set_xlabel("throughput, operations/s")
         use_log_ticks(grid[0][0].yaxis)
         grid[0][0].set_ylabel("mean latency, ms (log)")
-        _legend(fig, palette, series, {"published peak throughput": PEAK, "published idle latency": IDLE})
+        grid[1][0].set_yticks(range(len(series)), [each.name for each in series])
+        grid[1][0].invert_yaxis()
+        grid[1][0].set_ylabel("peak throughput")
+        _legend(fig, palette, series, {"published peak throughput": POINT, "published idle latency": IDLE})
         return fig
 
 

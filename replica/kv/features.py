@@ -10,7 +10,7 @@ refused before it is proposed (`replica.node.peers.features`).
     3      access control; peer messages, records and protocol options that release 0.3.0 cannot read
     4      users change their own passwords and manage their own tokens; consoles record sign-ins; 16,384 sessions
     5      explicit roles, single sign-on, logging out, and strict rules for leases
-    6      suspensions, blocks and lasting removals for the users of single sign-on
+    6      suspensions, blocks and lasting removals for the users of single sign-on; relays in VPaxos and WanKeeper
 
 The check is made at proposal only: a replica applies whatever it can parse. A release that changes how an existing
 operation is applied branches on the replicated level instead (``History.feature_level``), which `RaiseFeatureLevel`

@@ -56,6 +56,8 @@ class Case:
     """Whether the survivors serve all keys."""
     takeover_counter: str = ""
     """The protocol's counter of takeovers from a failed replica."""
+    victims: tuple[int, ...] = ()
+    """The replicas that may be killed, one at a time; empty for all."""
 
 
 # Resulting quorums. ABD: any two of three. EPaxos: f = e = 1 of three, f = e = 2 of five, or f = 2 and e = 0, where the
@@ -73,6 +75,13 @@ CASES = {
     "vpaxos": Case("vpaxos", 3),
     "vpaxos-of-nine": Case("vpaxos", 9, {"zones": 3}, together=3),
     "wankeeper": Case("wankeeper", 3),
+    # Two zones that decide alone. Replicas 1 and 2 are their preferred leaders, and so their relays.
+    **{
+        f"{name}-with-relays": Case(
+            name, 6, {"zones": 2, "local_master": True}, takeover_counter="relayed", victims=(1, 2)
+        )
+        for name in ("vpaxos", "wankeeper")
+    },
     **{name: Case(name, 3) for name in ("pigpaxos", "bodega", "mencius", "kpaxos", "chain", "craq", "caspaxos")},
     **{f"{name}-with-leases": Case(name, 3, {"view_lease_s": 1.0}) for name in ("chain", "craq")},
     "mencius-of-five": Case("mencius", 5),
@@ -244,7 +253,7 @@ async def kills_under_load(cluster: Cluster, case: Case, kills: int) -> Load:
         stays_dead = case.stays_available and number % 2 == 0
         if stays_dead or case.together > 1:
             await asyncio.to_thread(cluster.wait_ready)  # otherwise the kill could leave no quorum
-        victims = rng.choice(zones)
+        victims = [rng.choice(case.victims)] if case.victims else rng.choice(zones)
         for victim in victims:
             cluster.kill(victim)
         if stays_dead:

@@ -19,6 +19,7 @@ import pytest
 
 from bench.load.increments import audit
 from deploy import Cluster, ClusterError, admin, etcd
+from deploy.top import counters_of
 from replica.client import connect, connect_async
 from replica.kv.features import SUPPORTED_LEVEL
 from replica.metadata import Metadata
@@ -68,11 +69,17 @@ def sources(tmp_path: Path, release: str) -> Path:
 
 
 @pytest.fixture
-def cluster(tmp_path: Path, sources: Path, protocol: str) -> Iterator[Cluster]:
+def options() -> tuple[str, ...]:
+    """The protocol's options, as NAME=VALUE."""
+    return ()
+
+
+@pytest.fixture
+def cluster(tmp_path: Path, sources: Path, protocol: str, options: tuple[str, ...]) -> Iterator[Cluster]:
     """Three replicas of an earlier release, started by that release's CLI."""
     directory = tmp_path / "cluster"
     up = ["cluster", "up", "--folder", str(directory), "--protocol", protocol, "--base-port", "0"]
-    run_cli(sources, *up)
+    run_cli(sources, *up, *(f"--option={option}" for option in options))
     found = Cluster.open(directory)
     try:
         yield found
@@ -177,6 +184,26 @@ def test_replicas_without_transactions_across_keys_are_upgraded_one_by_one_under
     load = asyncio.run(upgrade_under_load(cluster))
     assert formats(cluster) == {FORMAT_VERSION}
     assert_linearizable(load)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("release", "protocol", "options"), [("previous", "wankeeper", ("zones=2",))])
+@pytest.mark.timeout(600)
+def test_regions_relay_decisions_only_once_every_replica_is_upgraded(cluster: Cluster) -> None:
+    def relayed() -> float:
+        return sum(counters_of(admin.metrics(each)).get("synod_protocol_relayed", 0) for each in cluster.endpoints)
+
+    async def check_stage(upgraded: int) -> None:
+        if upgraded < len(cluster.endpoints):
+            assert not await asyncio.to_thread(relayed)
+
+    async def write_until_relayed() -> None:
+        async with connect_async(cluster.endpoints[1], timeout_s=60) as store:  # the only member of the second zone
+            while not await asyncio.to_thread(relayed):
+                await store.put("moves here", "value")
+
+    assert_linearizable(asyncio.run(upgrade_under_load(cluster, check_stage)))
+    asyncio.run(write_until_relayed())
 
 
 async def read_natively(endpoint: str, key: bytes) -> bytes | None:

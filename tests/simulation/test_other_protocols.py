@@ -42,6 +42,14 @@ def test_all_faults_leave_it_sound(sweep, protocol, replicas):
     assert survey.least_success > 0.5
 
 
+@pytest.mark.parametrize("replicas", [3, pytest.param(6, marks=pytest.mark.slow)])
+@pytest.mark.parametrize(("protocol", "local_master"), [("vpaxos", False), ("wankeeper", True)])
+def test_all_faults_leave_regions_that_decide_alone_and_relay_sound(sweep, protocol, local_master, replicas):
+    options = {"zones": 2, "local_master": local_master}
+    reports = [run(seed, find_protocol(protocol), replicas, options=options) for seed in sweep(2)]
+    assert any(report.counters[f"{protocol}: relayed"] for report in reports)
+
+
 @pytest.mark.parametrize("protocol", ["chain", "craq"])
 def test_reads_under_view_leases_survive_all_faults(sweep, protocol):
     runs = [run(seed, find_protocol(protocol), 3, options={"view_lease_s": 1.0}) for seed in sweep(3)]

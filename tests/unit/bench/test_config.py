@@ -83,6 +83,7 @@ def suite(*experiments: dict[str, Any], targets: tuple[dict[str, Any], ...] = ({
         ({"cluster": {"replicas": 3, "topology": "wan5"}}, r"cluster\.replicas: 3 replicas are too few for the 5"),
         ({"cluster": {"topology": "moon"}}, r"cluster\.topology: there is no 'moon'"),
         ({"cluster": {"batch_max": 0}}, r"cluster\.batch_max: 0"),
+        ({"cluster": {"batching": False, "sync_mode": "thread"}}, r"cluster\.batching: cannot be off"),
         ({"cluster": {"leader": "ohio"}}, r"cluster\.leader: 'ohio' is a region, which needs a topology"),
         ({"cluster": {"leader": "mars", "topology": "wan3"}}, r"cluster\.leader: wan3 has no region 'mars'"),
         (

@@ -105,8 +105,7 @@ def test_a_setting_applies_only_the_options_that_a_protocol_has():
     suite, _ = suite_of(StudyOptions(figures=select_figures(["lan"]), settings=("single",)))
     plans = plan_suite(suite).plans
     for plan in plans:
-        assert plan.shape.batch_max == 1
-        assert plan.shape.simulated == {"one_by_one": 1.0}
+        assert not plan.shape.batching
         assert plan.shape.durability == "sync"
     assert {plan.shape.options["q2"] for plan in plans if plan.entry.protocol == "fpaxos"} == {3}
 
@@ -230,8 +229,10 @@ def test_both_configurations_have_findings_and_ablations_have_none():
 def test_the_studys_configuration_is_the_same_for_all_rows():
     planned = plan_suite(suite_of(StudyOptions(figures=figures(), settings=("study",)))[0])
     assert not planned.skipped
-    assert {(plan.shape.durability, plan.shape.batch_max) for plan in planned.plans} == {("none", 1)}
-    assert len({str(plan.shape.simulated) for plan in planned.plans if plan.label != "EPaxos"}) == 1
+    assert {(plan.shape.durability, plan.shape.batching) for plan in planned.plans} == {("none", False)}
+    assert len({str(plan.shape.simulated | {"throttle": 0}) for plan in planned.plans if plan.label != "EPaxos"}) == 1
+    throttles = {(plan.experiment.name, plan.shape.simulated["throttle"]) for plan in planned.plans}
+    assert len(throttles) == len(dict(throttles)), "the series of a figure have the same clients"
     assert {plan.experiment.name for plan in planned.plans} >= {f"{each.figure}-study" for each in published()[1]}
 
 
@@ -253,6 +254,31 @@ def test_a_throughput_that_still_grows_is_a_lower_bound_and_decides_nothing(paxo
     rows = rows_of(figure("lan"), views(*runs), published()[1])
     assert (rows[1].text(BASE), rows[1].agrees()) == (text, outcome.startswith("reproduced"))
     assert conclusion_table({"lan": rows}).rows[0][2:] == ["1.34", outcome, "not run"]
+
+
+@pytest.mark.parametrize(
+    ("vpaxos_ms", "outcome"),
+    [(9.8, "tie with VPaxos"), (10.3, "tie with VPaxos"), (20.0, "reproduced"), (5.0, "not reproduced")],
+)
+def test_a_lead_within_five_percent_is_a_tie(vpaxos_ms, outcome):
+    visible = figure("locality")
+    latencies = {"WPaxos, f_z = 0": 10.0, "WanKeeper": 16.1, "VPaxos": vpaxos_ms}
+    runs = [
+        run_result("locality-study", each.label, "", regions={"japan": latencies.get(each.name, 100.0)})
+        for each in visible.series
+    ]
+    rows = rows_of(visible, views(*runs), published()[1])
+    assert conclusion_table({"locality": rows}).rows[0][-1].startswith(f"{outcome} (")
+
+
+@pytest.mark.parametrize("scale", [0.05, 1.0])
+def test_locality_is_measured_after_even_remote_clients_have_used_their_keys_often(scale):
+    suite, _ = suite_of(StudyOptions(figures=select_figures(["locality"]), settings=(BASE, "study"), scale=scale))
+    japan_to_ohio_s = 0.16
+    for plan in plan_suite(suite).plans:
+        load = plan.load
+        rate = load.rate if load.loop == "open" else load.in_flight / japan_to_ohio_s
+        assert rate * load.warm_up_s / plan.workload.keys >= 15
 
 
 def test_the_commit_to_execution_delay_is_subtracted_if_measured():

@@ -81,6 +81,7 @@ def test_a_topology_that_a_sweep_would_override_is_refused(bench, tmp_path):
         ("run --target etcd --option q2=1", "options has no effect on etcd: set it under [[targets]]"),
         ("run --target bare --target etcd --sync-mode thread", "sync_mode has no effect on bare or etcd"),
         ("run --target instant --replicas 5", "replicas has no effect on instant"),
+        ("run --target etcd --no-batching", "batching has no effect on etcd"),
         ("suite batching --target etcd", "batch_max has no effect on etcd"),
         ("run --image mine", "--image needs"),
         ("run --driver docker --etcd-image mine", "--etcd-image needs"),

@@ -15,7 +15,7 @@ from replica.driver.scheduler import Applying, Mode, Probes, Scheduler, Schedule
 class Replica:
     """A scheduler whose protocol returns scripted step results, and whose positions cost two slices each."""
 
-    def __init__(self, *, inline=True, total_order=True, slice_cost=100):
+    def __init__(self, *, inline=True, total_order=True, slice_cost=100, batching=True):
         self.applied = 0
         self.local_writes = False
         self.driver = Mock(has_deferred_events=False)
@@ -28,7 +28,7 @@ class Replica:
         target = Mock(begin_position=lambda _deliver: iter((1,)), end_position=self._end_position)
         self.queue = ApplyQueue(target, self.grants, total_order=total_order, slice_cost=slice_cost)
         probes = Probes(lambda: self.local_writes, lambda: False, lambda: inline)
-        self.scheduler = Scheduler(self.driver, self.queue, SchedulerLimits(10, 10, 100), probes)
+        self.scheduler = Scheduler(self.driver, self.queue, SchedulerLimits(10, 10, 100, batching=batching), probes)
 
     def _end_position(self, deliver):
         self.applied = deliver.position
@@ -162,3 +162,23 @@ def test_a_protocol_timer_whose_deadline_was_postponed_is_set_again():
     assert replica.scheduler.on_protocol_timer(1.0) == [Action.SET_PROTOCOL_TIMER]
     assert replica.scheduler.timer_at == 2.0
     assert replica.scheduler.on_protocol_timer(2.0) == [Action.SCHEDULE_ITERATION]
+
+
+def test_without_batching_messages_commands_and_reads_take_turns_one_at_a_time():
+    replica = Replica(batching=False)
+    replica.driver.footprints = None
+    scheduler = replica.scheduler
+    scheduler.on_messages(2, ["first", "second", "third"], 31)
+    scheduler.inbox.add_commands([Command(b"a"), Command(b"b")])
+    replica.grants.incoming += [Mock(by_lease=False), Mock(by_lease=False)]
+    taken = []
+    for _ in range(7):
+        assert scheduler.on_iteration_due() == [Action.STEP]
+        replica.step()
+        (event,) = replica.driver.step.call_args.args[1]
+        taken.append(getattr(event, "message", None) or getattr(event, "commands", None) or type(event).__name__)
+        scheduler.on_stepped(0.0)
+    read = "ReadRequested"
+    assert taken == ["first", (Command(b"a"),), read, "second", (Command(b"b"),), read, "third"]
+    assert not scheduler.busy
+    assert scheduler.inbox.received_bytes == scheduler.inbox.received_count == 0

@@ -16,27 +16,49 @@ PAUSE_S = 0.0371
 class IdleCluster(Simulation):
     """Replicas with free CPUs and disks, and the same delay on every link."""
 
-    def __init__(self, protocol, replicas, options):
+    def __init__(self, protocol, replicas, options, *, batching=True):
         spec = find_protocol(protocol)
         consistency = "lease" if options.get("lease_s") else "linearizable"
-        shape = ClusterShape(replicas=replicas, options=options, consistency=consistency)
-        self.peer_messages = 0
+        shape = ClusterShape(replicas=replicas, options=options, consistency=consistency, batching=batching)
+        self.peer_messages = self.largest_frame = 0
         super().__init__(spec, shape, topology=None, costs=FREE, seed=1)
         self.start()
 
     def _send(self, source, target, size, content):
         if source > 0 and target > 0:
             self.peer_messages += len(content)
+        self.largest_frame = max(self.largest_frame, len(content))
         super()._send(source, target, size, content)
 
-    def measure(self, replica, key=b"key"):
-        """Return the (delays, messages) of a write and of a read at a replica, without the client's two hops."""
+    def connect(self, replica, key=b"key"):
+        """Return a client that calls only this replica, and has used the key."""
         client = self._new_client("", lambda _hint: replica)
         client._read_route = None
         client.open(lambda: None)
         self._until(lambda: client.session, "the session was open")
         for _ in range(8):  # the key moves here, and leases begin
             self._sample(client, Put(key, b"value"), pause_s=0.1)
+        return client
+
+    def count(self, client, operation, concurrent):
+        """Return the messages of several operations that are issued at once."""
+        return min(self._count_once(client, operation, concurrent) for _ in range(5))
+
+    def _count_once(self, client, operation, concurrent):
+        replies, before = [], self.peer_messages
+        for _ in range(concurrent):
+            client.issue(operation, lambda outcome, _: replies.append(outcome))
+        while len(replies) < concurrent:
+            self._advance(self.world.now + WINDOW_S)
+        self._advance(self.world.now + WINDOW_S)
+        assert set(replies) == {"ok"}
+        messages = self.peer_messages - before
+        self._advance(self.world.now + PAUSE_S)
+        return messages
+
+    def measure(self, replica, key=b"key"):
+        """Return the (delays, messages) of a write and of a read at a replica, without the client's two hops."""
+        client = self.connect(replica, key)
         samples = ([self._sample(client, operation) for _ in range(5)] for operation in (Put(key, b"value"), Get(key)))
         return tuple(sorted(each)[2] for each in samples)
 
