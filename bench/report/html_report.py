@@ -137,6 +137,7 @@ def _parameters(view: ExperimentView) -> list[tuple[str, str]]:
         ("durability", all_of("durability")),
         ("sync", all_of("sync_mode")),
         ("maximum operations per command", all_of("batch_max")),
+        ("all batching off", ", ".join(dict.fromkeys(p.label for p in view.points if not p.deployment.batching))),
         ("reads", all_of("consistency")),
         ("network", all_of("topology") or ("a running cluster" if all_of("driver") == "running" else "this machine")),
         ("leader", _leaders(view)),

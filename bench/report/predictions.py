@@ -137,6 +137,8 @@ def _deployment(run: RunResult) -> Deployment | None:
     """Convert a run's configuration to model parameters, or return None if it is not covered."""
     if run.deployment.target != "synod" or not run.deployment.protocol:
         return None
+    if not run.deployment.batching:
+        return None  # in the model, concurrent operations always share iterations and syncs
     shares = _shares(run)
     if run.load.get("request") or not shares or not shares.keys() <= _PLAIN_KINDS:
         return None

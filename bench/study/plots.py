@@ -1,8 +1,8 @@
 """Plots for the study's page: our results as solid lines and bars, beside the reference values.
 
 A reference is drawn as no more than it is. Published points are hollow markers, not joined. A peak throughput and an
-idle latency were measured at different loads, so each is a mark in its own panel. A lower bound is an arrow, and a value
-of the model a bar.
+idle latency were measured at different loads, so each is a mark in its own panel. A lower bound is an arrow, and a
+value of the model a bar.
 
 The plots are inline SVG, so their foreground and background colours follow the page's light or dark theme.
 """

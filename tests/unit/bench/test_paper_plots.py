@@ -54,9 +54,9 @@ def test_a_published_peak_and_idle_latency_are_not_drawn_as_one_point_and_agreem
         for load in (288, 576)
     ]
     views = {view.name: view for view in experiments_of(stored(tmp_path, runs))}
-    drawn = [line.get_xydata().tolist() for line in _curves(lan, views, [""], [], Palette([])).axes[0].lines]
-    assert [[8170.0, 0.35]] not in drawn
-    assert [[8170.0, 0.0], [8170.0, 1.0]] in drawn
+    curves, peaks = _curves(lan, views, [""], [], Palette([])).axes
+    assert [[8170.0, 0.35]] not in [line.get_xydata().tolist() for line in curves.lines]
+    assert [[8170.0, 0.0]] in [line.get_xydata().tolist() for line in peaks.lines]
     section = SimpleNamespace(figure=lan, rows=comparison.rows_of(lan, views, published()[1]))
     assert "Published values that agree: 1 of 2" in describe_agreement([section])
 
@@ -93,7 +93,7 @@ def test_the_studys_curves_have_readable_axes_and_whole_titles(tmp_path):
     views = {view.name: view for view in experiments_of(stored(tmp_path, runs))}
     drawn = _curves(lan, views, lan.drawn, [], Palette([]))
     FigureCanvasAgg(drawn).draw()
-    for axes in drawn.axes:
+    for axes in drawn.axes[: len(lan.drawn)]:  # the curves, above the bars
         assert min(len(labelled(axes.xaxis)), len(labelled(axes.yaxis))) >= 3
         assert axes._left_title.get_window_extent().x1 <= axes.get_window_extent().x1
 
