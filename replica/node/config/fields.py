@@ -169,7 +169,7 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     memory limit may lower the default.
     """
     run_operations_max: int = BATCH_OPERATIONS_MAX
-    """Maximum number of operations in one client batch."""
+    """Maximum number of operations in one client batch. With 1, clients also send each in a frame of its own."""
     frame_bytes_max: Bytes = 8 << 20
     """Maximum size of a frame from a client. Frames to a client stay within it and within 8 MiB, except for a single
     larger result.

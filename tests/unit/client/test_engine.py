@@ -850,10 +850,21 @@ def test_a_frame_of_many_small_batches_stays_within_the_limit():
     client = Driver()
     client.put(1000, value=bytes(60))
     for _ in ("sent", "resent"):
-        client.attach(limits=limits(run_operations_max=1, frame_bytes_max=1 << 15))
+        client.attach(limits=limits(run_operations_max=2, frame_bytes_max=1 << 15))
         assert 1 << 14 < client.frame().ByteSize() <= 1 << 15
         client.sent_batches()
         client.lose_stream()
+
+
+def test_for_a_replica_without_batching_each_operation_leaves_at_once_in_its_own_frame():
+    client = Driver()
+    client.put(3)
+    client.attach(limits=limits(run_operations_max=1))
+    for writes in (0, 3):  # the second time, operations are in flight
+        client.put(writes)
+        client.get(2)
+        sizes = [[each.count for each in (*frame.runs, *frame.reads)] for frame in iter(client.sent, None)]
+        assert sizes == [[1]] * 5
 
 
 def test_an_abandoned_operation_is_never_sent():

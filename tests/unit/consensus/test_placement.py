@@ -20,7 +20,7 @@ from replica.consensus.interface import (
 )
 from replica.consensus.logs.messages import LogMessage
 from replica.consensus.logs.retention import FORGET_S, Retention
-from replica.consensus.multipaxos.messages import CatchUp
+from replica.consensus.multipaxos.messages import Decided
 from replica.consensus.placement.locations import MASTER, Arrival, Entry, KeyLocations, MoveOrder, to_command
 from replica.consensus.placement.options import PlacementOptions, quorums_by_log
 from replica.consensus.placement.planted import planted
@@ -341,7 +341,9 @@ def test_a_key_that_only_a_lost_region_and_one_replica_know_blocks_no_other():
     use(cluster, 4, b"other", 4)
     assert home(cluster, b"other") == {2}
     cluster.cut = {(sender, to) for sender in (1, 2, 3) for to in (5, 6)}
-    cluster.lose = lambda sender, to, message: isinstance(message, LogMessage) and isinstance(message.message, CatchUp)
+    cluster.lose = lambda sender, to, message: (
+        to in {5, 6} and isinstance(message, LogMessage) and isinstance(message.message, Decided)
+    )
     for _ in range(4):
         cluster[4].put(b"k", b"moves")
         cluster.wait(0.5)
