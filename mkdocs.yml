@@ -50,6 +50,10 @@ markdown_extensions:
 
 nav:
   - Home: index.md
+  - Concepts:
+      - choosing.md
+      - guarantees.md
+      - concepts.md
   - Tutorials:
       - Run a cluster: tutorials/operator.md
       - Compare protocols: tutorials/researcher.md
@@ -61,6 +65,7 @@ nav:
           - how-to/helm.md
           - how-to/production.md
           - how-to/members.md
+          - how-to/choose-a-backup.md
           - how-to/backup.md
           - how-to/upgrade.md
           - how-to/switch-protocol.md

@@ -164,9 +164,9 @@ def _summary(etcd: Saved, own_client: Saved, faults: Saved, keys: Saved) -> str:
         for in_flight in (1, 512):
             points = suite_tables.points_at(views[experiment], in_flight)
             label = f"puts/s relative to etcd: {client}, {in_flight} in flight"
-            ratio = suite_tables.throughput_ratio(points["synod"], points["etcd"])
-            rows.append((label, ratio, suite_tables.etcd_control(points)))
+            both = points["synod"], points["etcd"]
+            rows.append((label, suite_tables.throughput_ratio(*both), suite_tables.compare_with_etcd(points)))
     pause_ms = views["kill-leader"].runs[0].faults[0].pause_ms
-    rows.append(("pause when the leader is killed", f"{numbers(pause_ms)} ms", "none"))
-    rows.append(("backup of a million keys", f"{keys.output['backup']:.1f} s", "none"))
-    return table(("three replicas on one machine", "measured (95 % interval)", "control: etcd against itself"), rows)
+    rows.append(("pause when the leader is killed", f"{numbers(pause_ms)} ms", "not compared"))
+    rows.append(("backup of a million keys", f"{keys.output['backup']:.1f} s", "not compared"))
+    return table(("three replicas on one machine", "measured (95 % interval)", "compared with etcd"), rows)

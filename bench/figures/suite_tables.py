@@ -39,6 +39,20 @@ def etcd_control(points: dict[str, PointView]) -> str:
     return control_text(paired_ratio(points["control"], points["etcd"], lambda run: run.summary.throughput))
 
 
+def compare_with_etcd(points: dict[str, PointView]) -> str:
+    """Say whether Synod is faster or slower than etcd: by more than a second etcd cluster differs from the first."""
+    ratio, control = (
+        paired_ratio(points[name], points["etcd"], lambda run: run.summary.throughput) if name in points else None
+        for name in ("synod", "control")
+    )
+    noise = [1.0] if control is None else [1.0, control.low or 1.0, control.high or 1.0]
+    if ratio is not None and ratio.low is not None and ratio.low > max(noise):
+        return "faster"
+    if ratio is not None and ratio.high is not None and ratio.high < min(noise):
+        return "slower"
+    return "within the noise"
+
+
 def like_for_like(saved: Saved) -> str:
     """Tabulate etcd's client on both systems, and the control."""
     rows = []

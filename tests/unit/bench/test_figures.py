@@ -160,7 +160,8 @@ def test_each_row_beside_etcd_shows_its_own_control_or_none(monkeypatch, rates, 
         for name in ("put", "own-client", "kill-leader")
     )
     summary = pages._summary(etcd, own, faults, MagicMock(output=KEYS))
-    for text in (suite_tables.like_for_like(etcd), suite_tables.own_client(own), summary):
+    assert (summary.count("| within the noise |"), "failed" in summary) == (4, False)
+    for text in (suite_tables.like_for_like(etcd), suite_tables.own_client(own)):
         header, _, controlled, uncontrolled, *_ = text.splitlines()
         assert f"| {expected}" in controlled
         assert "| none |" in uncontrolled

@@ -1,0 +1,26 @@
+"""The README's examples print what it shows."""
+
+import doctest
+import re
+
+from tests.support.docs import DOCS
+
+README = (DOCS.parent / "README.md").read_text()
+
+
+def test_the_tracked_training(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("SYNOD_ENDPOINTS", f"file:{tmp_path}/store")
+    monkeypatch.setenv("SYNOD_HOME", str(tmp_path))
+    monkeypatch.setenv("SYNOD_DATA_CACHE", str(tmp_path / "cache"))
+    (session,) = re.findall(r"```pycon\n(.*?)```", README, re.DOTALL)
+    report = []
+    test = doctest.DocTestParser().get_doctest(session, {}, "README.md", None, 0)
+    assert doctest.DocTestRunner().run(test, out=report.append) == (0, 6), "".join(report)
+
+
+def test_the_benchmark_is_the_one_that_the_tutorial_tests():
+    command, output = re.search(r"\$ (synod bench run .*?results/regions\n)(.*?)```", README, re.DOTALL).groups()
+    tutorial = (DOCS / "tutorials/researcher.md").read_text()
+    assert f"```sh\n{command}```" in tutorial
+    assert f"```text\n{output}```" in tutorial
