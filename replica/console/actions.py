@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Final
+from typing import Any, Final
 
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
@@ -78,8 +78,9 @@ async def _detach_attempt(metadata: AsyncMetadata, identity: int, fields: Mappin
     raise HTTPException(409, "Nothing was changed: the run's attempts have changed. Reload the page")
 
 
-def _rule(fields: Mapping[str, str]) -> dict[str, str | None]:
-    return {name: fields.get(name, "").strip() or None for name in ("alias", "stage", "model")}
+def _rule(fields: Mapping[str, str]) -> dict[str, Any]:
+    names = {name: fields.get(name, "").strip() or None for name in ("alias", "stage", "model")}
+    return {**names, "models_only": bool(fields.get("models_only"))}
 
 
 ACTIONS: Final[dict[str, Action]] = {

@@ -3,7 +3,8 @@
 It reads the whole store at one revision and reports every broken invariant: one-sided or dangling edges; missing, stale
 or duplicate names, external ids and index entries; duplicate ids; gaps in version numbers; dangling aliases, drafts and
 running-state keys; metrics without an owner; undecodable values. It is written from the documented layout,
-independently of the code that writes. It keeps ids and edges in memory, but not objects.
+independently of the code that writes. It keeps ids and edges in memory, but not objects. `pin_check` adds the aliases
+and stages that differ from their pins.
 """
 
 from __future__ import annotations
@@ -20,6 +21,8 @@ import msgspec
 
 from replica.client import AsyncStore, KeyValue, SynodError, connect_async
 from replica.metadata.assets.promotion_log import decode_promotion
+from replica.metadata.backend import Backend
+from replica.metadata.errors import MetadataError, StaleRevision
 from replica.metadata.metrics.check import PointChecker
 from replica.metadata.metrics.summaries import WriterSummary
 from replica.metadata.model import (
@@ -38,6 +41,7 @@ from replica.metadata.model import (
 from replica.metadata.objects.file_registry import reference_of
 from replica.metadata.objects.reader import decode_edge
 from replica.metadata.objects.staging import staged_keys
+from replica.metadata.pin_check import find_pin_mismatches
 from replica.metadata.storage.codec import decode_object, decode_type
 from replica.metadata.storage.database import PREFIX, Database
 from replica.metadata.storage.keys import ALIAS, KIND_AT_SOURCE, LAYOUT_3, leading_id, trailing_id, type_number
@@ -76,6 +80,8 @@ class Report(msgspec.Struct):
     summaries: int = 0
     tags: int = 0
     promotions: int = 0
+    pin_mismatches: list[str] = []
+    """Those of the faults that are protected aliases or stages which differ from their pins."""
 
     def add(self, text: str) -> None:
         """Record a fault."""
@@ -96,8 +102,17 @@ async def check(
     store: AsyncStore, *, prefix: str = PREFIX, at: int | None = None, present: Iterable[int] = ()
 ) -> Report:
     """Check the whole store at one revision. ``present`` lists ids that must exist, such as acknowledged writes."""
-    db = Database(store, prefix=prefix)
-    return await _Checker(db, Report(await db.at(at))).run_checks(present)
+    backend = Backend(store, prefix=prefix)
+    report = await _Checker(backend.db, Report(await backend.db.at(at))).run_checks(present)
+    try:
+        report.pin_mismatches = await find_pin_mismatches(backend, report.revision)
+    except (msgspec.MsgspecError, ValueError, MetadataError) as error:
+        if isinstance(error, StaleRevision):
+            raise
+        report.add(f"the protected aliases and stages cannot be compared with their pins: {error}")
+    for mismatch in report.pin_mismatches:
+        report.add(mismatch)
+    return report
 
 
 class _Checker:

@@ -93,6 +93,12 @@ class WrongState(MetadataError):
     advice = "check its state"
 
 
+class Superseded(WrongState):
+    """A request waited for a version's files to be copied, and one that arrived later has committed meanwhile."""
+
+    advice = "repeat it only if you mean to undo the later request"
+
+
 class Referenced(MetadataError):
     """The object cannot be purged or deleted, because the objects or aliases in ``by`` refer to it."""
 

@@ -440,15 +440,31 @@ class ProtectionRule(msgspec.Struct, frozen=True, kw_only=True):
     alias: str | None = None
     stage: str | None = None
     model: str | None = None
-    """None stands for every model and data set."""
+    """None stands for every model, and for every data set unless ``models_only`` is set."""
     complete: bool = True
     """False until `AsyncMetadata.protect` has pinned all the versions that it found."""
+    models_only: bool = False
 
     @property
     def label(self) -> str:
         """``MODEL@ALIAS`` or ``MODEL/STAGE``, with ``*`` for every model."""
         model = self.model or "*"
-        return f"{model}@{self.alias}" if self.stage is None else f"{model}/{self.stage}"
+        if self.stage is not None:
+            return f"{model}/{self.stage}"
+        return f"{model}@{self.alias} (models only)" if self.models_only else f"{model}@{self.alias}"
+
+    @property
+    def covers_data_sets(self) -> bool:
+        """True if it protects an alias of every asset, whether or not that is a model."""
+        return self.stage is None and self.model is None and not self.models_only
+
+    @property
+    def description(self) -> str:
+        """What it covers, in words."""
+        pointer = f"the alias {self.alias}" if self.stage is None else f"the stage {self.stage}"
+        if self.covers_data_sets:
+            return f"{pointer} of every model and every data set"
+        return f"{pointer} of {self.model or 'every model'}"
 
 
 class Pin(msgspec.Struct, frozen=True):

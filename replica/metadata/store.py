@@ -148,6 +148,7 @@ class AsyncMetadata:
     unarchive = delegate("backend.assets", AssetStore.unarchive)
     alias = delegate("backend.aliases", AliasStore.alias)
     aliases = delegate("backend.aliases", AliasStore.aliases)
+    freeze_versions = delegate("backend.protection", VersionProtection.freeze_versions)
     protect_versions = delegate("backend.protection", VersionProtection.protect_versions)
     protect = delegate("backend.alias_protection", AliasProtection.protect)
     unprotect = delegate("backend.alias_protection", AliasProtection.unprotect)

@@ -125,6 +125,7 @@ class Metadata:
     purge = _blocking(AsyncMetadata.purge)
     alias = _blocking(AsyncMetadata.alias)
     aliases = _blocking(AsyncMetadata.aliases)
+    freeze_versions = _blocking(AsyncMetadata.freeze_versions)
     protect_versions = _blocking(AsyncMetadata.protect_versions)
     protect = _blocking(AsyncMetadata.protect)
     unprotect = _blocking(AsyncMetadata.unprotect)

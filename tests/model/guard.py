@@ -76,7 +76,7 @@ REASONS = {
         POST /change/views/save, POST /change/views/delete
     """,
     "it needs several credentials; see tests/integration/access/test_protected_aliases.py": """
-        Metadata.protect, Metadata.unprotect, form protect, form unprotect
+        Metadata.protect, Metadata.unprotect, form protect, form unprotect, md protect-alias, md protect-stage
     """,
     "it is the form for Metadata.detach_attempt; see tests/unit/console/test_attempts.py": "form detach-attempt",
     "it needs an S3 server; see tests/integration/console/test_s3_artifacts.py": """

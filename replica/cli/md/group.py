@@ -27,7 +27,8 @@ from replica.cli.md.common import (
 )
 from replica.cli.md.import_export import export_command, import_command
 from replica.cli.md.maintenance import backup, check, relocate, restore, upgrade
-from replica.cli.md.promotions import promotions, protect, rollback, stage
+from replica.cli.md.promotions import promotions, rollback, stage
+from replica.cli.md.protection import freeze, protect, protect_alias, protect_stage
 from replica.cli.md.runs import metrics, runs
 from replica.cli.md.space import delete, gc, prune, purge, usage
 from replica.cli.md.tracking import cancel, download, logs, sync, takeover
@@ -357,7 +358,8 @@ def _version(of: Artifact) -> tuple[str, ...]:
 
 
 md.add_section("Follow runs", runs, metrics, logs, attempts, tag, cancel, sync)
-md.add_section("Use and promote versions", versions, download, alias, promotions, rollback, protect, stage, publish)
+md.add_section("Use and promote versions", versions, download, alias, promotions, rollback, stage, publish)
+md.add_section("Protect versions", protect_alias, protect_stage, protect, freeze)
 md.add_section("Explore any object", show, find, list_, lineage, history, audit, types)
 md.add_section("Free space", usage, gc, delete, prune, archive, purge)
 md.add_section("Copy one store (for a cluster: synod backup --all)", backup, restore, export_command, import_command)

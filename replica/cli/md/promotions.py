@@ -1,4 +1,4 @@
-"""The `synod md` commands for the moves of aliases and stages: stage, protect, promotions and rollback."""
+"""The `synod md` commands for the moves of aliases and stages: stage, promotions and rollback."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from replica.cli.md.common import (
 from replica.output import json_text, printable
 
 if TYPE_CHECKING:
-    from replica.metadata import Promotion, Protection
+    from replica.metadata import Promotion
 
 HEADINGS: Final = ("REVISION", "TIME", "ACTOR", "NAME", "FROM", "TO", "ACTION")
 
@@ -43,51 +43,6 @@ def stage(*, ref: str, name: str, archive_others: bool, as_json: bool, **connect
     with open_metadata(as_json=as_json, **connection) as metadata:
         found = metadata.set_stage(ref, name, archive_others=archive_others)
     click.echo(json_text(to_builtins(found)) if as_json else printable(f"{found.name} is in the stage {name}"))
-
-
-@click.command(epilog=EXIT_STATUS_HELP)
-@click.argument("setting", metavar="[on|off]", type=click.Choice(["on", "off"]), required=False)
-@click.option("--alias", metavar="WORD", help="This alias, such as production.")
-@click.option("--stage", type=click.Choice(["Staging", "Production"], case_sensitive=False), help="This stage.")
-@click.option("--model", metavar="NAME", help="Only that of this model.  [default: of all]")
-@store_options
-def protect(
-    *, setting: str | None, alias: str | None, stage: str | None, model: str | None, as_json: bool, **connection: Any
-) -> None:
-    """Let only maintainers move an alias or a stage; or print what is protected.
-
-    Without --alias or --stage, `on` refuses the uploads and deletions that would change the files of any version.
-    """
-    has_rule = (alias, stage, model) != (None, None, None)
-    if has_rule and (setting is None or (alias is None) == (stage is None)):
-        raise click.UsageError("give on or off, and either --alias or --stage")
-    with open_metadata(as_json=as_json, **connection) as metadata:
-        if has_rule:
-            change = metadata.protect if setting == "on" else metadata.unprotect
-            change(alias, stage=stage, model=model)
-        protected = metadata.protect_versions(None if setting is None or has_rule else setting == "on")
-        protection = metadata.protection()
-    shows_rules = has_rule or protection.rules or protection.pins
-    if as_json:
-        click.echo(json_text({"protected": protected, **(to_builtins(protection) if shows_rules else {})}))
-        return
-    if not has_rule:
-        click.echo(
-            "the files of versions are protected" if protected else "an upload into a version's source changes it"
-        )
-    if shows_rules:
-        _print_protection(protection)
-
-
-def _print_protection(protection: Protection) -> None:
-    labels = [rule.label + ("" if rule.complete else " (incomplete: protect it again)") for rule in protection.rules]
-    click.echo(printable(f"protected aliases and stages: {', '.join(labels) or 'none'}"))
-    rows = [
-        (pin.move.label, pin.move.after_name, pin.move.author, pin.move.token or "-", pin.digest)
-        for pin in protection.pins
-    ]
-    if rows:
-        print_table(("NAME", "VERSION", "ACTOR", "TOKEN", "DIGEST"), rows)
 
 
 @click.command(epilog=EXIT_STATUS_HELP)

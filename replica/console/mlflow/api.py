@@ -57,6 +57,7 @@ _ERROR_CODES: Final[tuple[tuple[type[Exception], str], ...]] = (
     (client_errors.PermissionDenied, "PERMISSION_DENIED"),
     (metadata_errors.NotFound, "RESOURCE_DOES_NOT_EXIST"),
     (metadata_errors.AlreadyExists, "RESOURCE_ALREADY_EXISTS"),
+    (metadata_errors.Superseded, "RESOURCE_CONFLICT"),
     (client_errors.InvalidArgument, "INVALID_PARAMETER_VALUE"),
     (metadata_errors.StaleRevision, "INVALID_PARAMETER_VALUE"),
     (client_errors.Overloaded, "REQUEST_LIMIT_EXCEEDED"),

@@ -159,7 +159,7 @@ class AliasStore:
     ) -> None:
         """Move or remove an alias, and record that. ``asset`` spares a read if the caller knows the alias's asset."""
         item = await txn.get(self._keys.alias(alias))
-        txn.registry_changes.append(AliasMove(alias, target, is_rollback))
+        txn.registry_changes.append(AliasMove(alias, target, is_rollback, stamp is not None, requested_at))
         self.write_stamp(txn, alias, target, stamp, requested_at)
         if target == (None if item is None else int(item.value)):
             # The call is audited, but is no move. A rewrite of the alias's key would read as a gap in its history.

@@ -17,7 +17,14 @@ from replica.metadata.errors import InvalidValue, WrongState, missing_object
 from replica.metadata.model import ARCHIVED, PUBLISHED, Artifact, Promotion, Version, asset_name_of, now_ms
 from replica.metadata.storage.codec import decode_object, encode
 from replica.metadata.storage.database import Database
-from replica.metadata.storage.pin_records import CopyRecord, PinnedVersion, PinRecord, PinTarget, ProtectionPolicy
+from replica.metadata.storage.pin_records import (
+    CopyRecord,
+    PinnedVersion,
+    PinRecord,
+    PinTarget,
+    ProtectionPolicy,
+    encode_policy,
+)
 from replica.metadata.storage.transaction import TransactionBuilder
 
 ROLLBACKS_MAX: Final = 32
@@ -38,10 +45,21 @@ class PinEditor:
         return self._records[identity]
 
     async def move(
-        self, pin: PinRecord, members: Sequence[PinTarget], *, is_chosen: bool = True, is_rollback: bool = False
+        self,
+        pin: PinRecord,
+        members: Sequence[PinTarget],
+        requested_at: int | None,
+        *,
+        is_chosen: bool = True,
+        is_rollback: bool = False,
     ) -> None:
-        """Give a pin other members. Unless the caller has chosen the new target, it must have its recorded digest."""
-        moved = replace(pin, members=tuple(members))
+        """Give a pin other members. Unless the caller has chosen the new target, it must have its recorded digest.
+
+        ``requested_at`` is the revision at which the move was requested, or None for that of the commit.
+        """
+        if requested_at is not None:
+            requested_at = max(requested_at, pin.requested_at or 0)
+        moved = replace(pin, members=tuple(members), requested_at=requested_at)
         if moved.target != pin.target:
             if members:
                 target = await self._hold(pin, members[-1].id)
@@ -121,7 +139,7 @@ class PinEditor:
         )
 
     def _write(self, key: bytes, value: bytes | None) -> None:
-        self._txn.put(self._keys.policy, encode(self._policy))
+        self._txn.put(self._keys.policy, encode_policy(self._policy))
         if value is None:
             self._txn.delete(key)
         else:

@@ -12,6 +12,7 @@ from typing import Final
 from replica.metadata.assets.aliases import AliasStore
 from replica.metadata.assets.models import ModelStore
 from replica.metadata.assets.pin_editor import PinEditor
+from replica.metadata.assets.request_order import RequestOrder
 from replica.metadata.assets.version_copier import VersionCopier
 from replica.metadata.assets.versions import AssetStore
 from replica.metadata.errors import Protected, pinned_version
@@ -40,24 +41,28 @@ class PinGuard:
         self._db, self._pins = db, db.pins
         self._assets, self._aliases, self._models = assets, aliases, models
         self.copier = VersionCopier(db)
+        self._order = RequestOrder(db, aliases)
 
     async def editor(self, txn: TransactionBuilder) -> PinEditor:
         """Return an editor for a transaction that changes only pins."""
         return PinEditor(self._db, self.copier, txn, await self._pins.policy_for_update(txn) or ProtectionPolicy())
 
     async def apply(self, txn: TransactionBuilder) -> None:
-        """Add the changes of pins to a transaction. Raises `Protected`, `WrongState` and `InvalidValue`."""
+        """Add the changes of pins to a transaction. Raises `Protected`, `Superseded`, `WrongState`, `InvalidValue`."""
         if await self._pins.policy_for_update(txn) is None:
             return
         editor, changes = await self.editor(txn), txn.registry_changes
         for change in changes:
             if isinstance(change, AliasMove):
-                await self._move_alias(editor, change, txn.revision)
+                await self._order.order_alias(txn, change)
+                await self._move_alias(editor, change, txn)
             elif isinstance(change, AssetRename):
                 await self._rename(editor, change, txn.revision)
         assignments = [await _as_pinned(editor, change) for change in changes if isinstance(change, StageAssignment)]
-        for stage in ACTIVE_STAGES if assignments else ():
-            await self._assign_stage(editor, stage, assignments, txn.revision)
+        if assignments:
+            await self._order.order_stages(txn, assignments)
+            for stage in ACTIVE_STAGES:
+                await self._assign_stage(editor, stage, assignments, txn)
         for change in changes:  # last, since the moves may have released their versions
             if isinstance(change, VersionChange):
                 await self._change_version(editor, change)
@@ -73,26 +78,28 @@ class PinGuard:
             ids = sorted((each for each in stages if stages[each].stage == name.word), key=stages.__getitem__)
         return [_to_target(version) for version in await self._assets.artifacts(ids, revision)]
 
-    async def _move_alias(self, editor: PinEditor, move: AliasMove, revision: int) -> None:
-        name = PointerName.parse(move.alias)
+    async def _move_alias(self, editor: PinEditor, move: AliasMove, txn: TransactionBuilder) -> None:
+        name, revision = PointerName.parse(move.alias), txn.revision
         if await self._pins.is_protected(name, revision):
             await self._pins.require_maintainer(f"move the protected alias {name.label}")
             pin = await self._pins.pin(name, revision) or PinRecord(name=name)
             if move.target != pin.target:
                 members = [] if move.target is None else [PinTarget(move.target, "", "")]
-                await editor.move(pin, members, is_rollback=move.is_rollback)
+                await editor.move(
+                    pin, members, move.requested_at or txn.arrival.revision or None, is_rollback=move.is_rollback
+                )
 
     async def _assign_stage(
-        self, editor: PinEditor, stage: str, assignments: Sequence[StageAssignment], revision: int
+        self, editor: PinEditor, stage: str, assignments: Sequence[StageAssignment], txn: TransactionBuilder
     ) -> None:
         """Apply the assignments to one stage. The last is the one that the caller has named."""
-        name = PointerName.parse(asset_name_of(assignments[-1].version), stage)
+        name, revision = PointerName.parse(asset_name_of(assignments[-1].version), stage), txn.revision
         if not await self._pins.is_protected(name, revision):
             return
         pin = await self._pins.pin(name, revision)
         before = {each.id: each for each in (pin.members if pin else await self.unpinned_members(name, revision))}
         members = dict(before)
-        for version, assigned, _ in assignments:
+        for version, assigned, *_ in assignments:
             if assigned == stage:
                 members.setdefault(version.id, _to_target(version))
             else:
@@ -106,7 +113,13 @@ class PinGuard:
         if rolled_back not in {"", stage} and members.keys() - before.keys():
             # Only the history says where a version came from, and writers can change that.
             raise _refusal(f"the rollback would move a version into the protected stage {name.label}", "set the stages")
-        await editor.move(pin or PinRecord(name=name), ordered, is_chosen=is_chosen, is_rollback=rolled_back == stage)
+        await editor.move(
+            pin or PinRecord(name=name),
+            ordered,
+            txn.arrival.revision or None,
+            is_chosen=is_chosen,
+            is_rollback=rolled_back == stage,
+        )
 
     async def _change_version(self, editor: PinEditor, change: VersionChange) -> None:
         record = await editor.record(change.id)
@@ -127,9 +140,10 @@ class PinGuard:
         if asset.kind == "model":
             stages = {entry.stage for entry in (await self._models.stages(asset, revision)).values()}
             used += [PointerName.parse(asset.name, stage) for stage in ACTIVE_STAGES if stage in stages]
-        if change.name is not None:
-            used += [name._replace(model=change.name) for name in used]
         protected = [name for name in used if await self._pins.is_protected(name, revision)]
+        if change.name is not None:
+            renamed = [name._replace(model=change.name) for name in used]
+            protected += [name for name in renamed if await self._would_protect(name, asset.kind, revision)]
         protected += [pin.name for pin in pins if pin.members]
         if protected and change.name is not None:
             raise _refusal(f"the rename would move {protected[0].label}, which is protected", "unset that first")
@@ -144,6 +158,13 @@ class PinGuard:
                 await editor.remove(pin)
             for item in numbers:
                 await editor.drop(int(item.value))
+
+    async def _would_protect(self, name: PointerName, kind: str, revision: int) -> bool:
+        """Return True if a pointer with a free name is protected once an asset of that kind has the name."""
+        rules = await self._pins.rules_for(name, revision)
+        if kind != "model" and rules and all(rule.models_only for rule in rules):
+            return await self._db.get_key(self._pins.keys.pin(name), revision) is not None
+        return await self._pins.is_protected(name, revision)
 
 
 async def _as_pinned(editor: PinEditor, assignment: StageAssignment) -> StageAssignment:

@@ -5,24 +5,27 @@ from __future__ import annotations
 import hashlib
 import posixpath
 import re
-from contextlib import ExitStack
-from typing import Any, Final, NamedTuple
+import threading
+from contextlib import ExitStack, suppress
+from typing import Final
 
 from msgspec.structs import replace
 
 from replica.datasets.content.digests import ProgressMeter, digest_file, for_each, matches
 from replica.datasets.content.drivers import is_chained
-from replica.datasets.content.errors import Changed, NoData, UnsafeName
+from replica.datasets.content.errors import Changed, ContentError, NoData, UnsafeName
 from replica.datasets.content.file_store import store_file, store_manifest
 from replica.datasets.content.fileset import manifest_directory
 from replica.datasets.content.listing import check_name, list_files
 from replica.datasets.content.manifest import MANIFEST, UNLABELLED_LAYOUT, File, Manifest, combined_digest
 from replica.datasets.content.sources import Source, file_name, is_web
-from replica.metadata.assets.stored_files import StorageOptions, path_in, require_inside, stat
+from replica.metadata.assets.stored_files import StorageOptions, path_in, require_inside, stat, verify_files
 from replica.metadata.model import Artifact
 from replica.metadata.objects.file_registry import lists_files
 from replica.metadata.storage.artifact_root import RootAccess
 from replica.metadata.storage.file_paths import STORES, parse_path, pinned_directory, prefix_tag, to_location
+from replica.metadata.storage.file_storage import StoredDirectory
+from replica.metadata.storage.pin_records import CopiedFiles
 from replica.scratch_files import scratch_file
 from replica.teams import team_of_prefix
 
@@ -31,16 +34,13 @@ INLINE_BYTES_MAX: Final = 16 << 10
 _STORE_TAG: Final = re.compile(rf"/{STORES}/(?:protected-)?([0-9a-f]{{16}})[-/]", re.IGNORECASE)
 
 
-class CopiedFiles(NamedTuple):
-    """The fields of a version that describe its copy."""
+def copy_version(
+    version: Artifact, prefix: str, name: str, access: RootAccess, cancelled: threading.Event
+) -> CopiedFiles:
+    """Copy a version of the store at ``prefix`` to a new directory, verified by its manifest.
 
-    uri: str
-    digest: str
-    manifest: dict[str, Any]
-
-
-def copy_version(version: Artifact, prefix: str, name: str, access: RootAccess) -> CopiedFiles:
-    """Copy a version of the store at ``prefix`` to a new directory, verified by its manifest. Raises `ContentError`."""
+    Raises `ContentError`, also soon after ``cancelled`` is set.
+    """
     if is_web(version.uri) or is_chained(version.uri):
         raise UnsafeName(f"{version.uri} is neither in a directory nor in an object store")
     is_own = _is_own(version.uri, prefix, access.root)
@@ -50,12 +50,17 @@ def copy_version(version: Artifact, prefix: str, name: str, access: RootAccess) 
     manifest, is_directory = _list_version(version, top, access.options)
     directory = Source(access.root, access.options).child(pinned_directory(prefix) + name)
 
+    def stop_if_cancelled(_done: int, _total: int) -> None:
+        if cancelled.is_set():
+            raise ContentError(f"the copy of {version.name} was cancelled")
+
     def copy(file: File) -> File:
+        meter = ProgressMeter(stop_if_cancelled, 0)
         target, origin = directory.child(check_name(file.name)), top.child(file.name) if is_directory else top
         # A writer chose the URI, and can read the copy. So it must not lead to what only this process may read.
         if _is_foreign(origin.uri, prefix) or not (is_own or file.digest):
             raise UnsafeName(f"{origin.uri} is not among this store's files")
-        return _copy_file(require_inside(access.root, origin) if is_own else origin, target, file)
+        return _copy_file(require_inside(access.root, origin) if is_own else origin, target, file, meter)
 
     files = tuple(for_each(copy, manifest.files, remote=directory.path is None))
     manifest = replace(manifest, files=files)
@@ -66,6 +71,23 @@ def copy_version(version: Artifact, prefix: str, name: str, access: RootAccess) 
     if is_directory:
         return CopiedFiles(directory.absolute_uri(directory=True), combined_digest(files), manifest.as_property())
     return CopiedFiles(directory.child(files[0].name).absolute_uri(), files[0].digest, manifest.as_property())
+
+
+def is_intact(version: Artifact, files: CopiedFiles, access: RootAccess) -> bool:
+    """Return True if a copy of a version is still in the artifact root, and all its files have their digests."""
+    if path_in(access.root, files.uri) is None:
+        return False
+    copy = replace(version, uri=files.uri, digest=files.digest, custom={MANIFEST: files.manifest})
+    count, faults = verify_files(copy, access.options, digests=True)
+    return count > 0 and not faults
+
+
+def remove_copy(prefix: str, name: str, access: RootAccess) -> None:
+    """Remove the directory of a copy that has no record. Garbage collection removes what this cannot."""
+    directory = StoredDirectory(to_location(access.root), pinned_directory(prefix) + name, access.options)
+    with suppress(ContentError, OSError):
+        directory.remove(directory.files(), lambda: None)
+        directory.remove_empty_directories()
 
 
 def read_manifest(version: Artifact, options: StorageOptions) -> Manifest:
@@ -96,7 +118,7 @@ def _list_version(version: Artifact, top: Source, options: StorageOptions) -> tu
     return manifest, is_directory
 
 
-def _copy_file(origin: Source, target: Source, listed: File) -> File:
+def _copy_file(origin: Source, target: Source, listed: File, meter: ProgressMeter) -> File:
     """Copy a file, and return its entry with digests that this process has computed."""
     with ExitStack() as stack:
         local = origin
@@ -109,7 +131,7 @@ def _copy_file(origin: Source, target: Source, listed: File) -> File:
         is_other_algorithm = listed.digest.partition(":")[0] in hashlib.algorithms_guaranteed - {"sha256"}
         if listed.digest not in {"", file.digest} and not (is_other_algorithm and matches(local, listed)):
             raise Changed(f"{origin.uri} does not match its digest")
-        store_file(local, target, file, ProgressMeter(None, 0), owned=True)
+        store_file(local, target, file, meter, owned=True)
     return file
 
 

@@ -93,7 +93,9 @@ class PromotionLog:
 
     async def record_stages(self, txn: TransactionBuilder, moves: Sequence[StageMove], rolled_back: str = "") -> None:
         """Record moves of one model's versions, in each active stage that one of them enters or leaves."""
-        txn.registry_changes += [StageAssignment(move.version, move.after, rolled_back) for move in moves]
+        txn.registry_changes += [
+            StageAssignment(move.version, move.after, rolled_back, move.before != move.after) for move in moves
+        ]
         for stage in ACTIVE_STAGES:
             if not (own := [move for move in moves if (move.before == stage) != (move.after == stage)]):
                 continue

@@ -185,11 +185,12 @@ class PromotionStore:
 
     async def pointer(self, name: str, stage: str | None, revision: int) -> Pointer:
         """Read an alias, or a stage of the model ``name``."""
-        pointer = await self._unpinned_pointer(name, stage, revision)
+        pointer = await self.unpinned_pointer(name, stage, revision)
         pin = await self._db.pins.pin(PointerName.parse(name, stage), revision)
         return pointer if pin is None else pointer._replace(target=pin.target, pin=pin)
 
-    async def _unpinned_pointer(self, name: str, stage: str | None, revision: int) -> Pointer:
+    async def unpinned_pointer(self, name: str, stage: str | None, revision: int) -> Pointer:
+        """Like `pointer`, as the keys that writers can change have it."""
         if stage is None:
             inputs = [self._keys.alias(name), self._keys.asset_name(split_name(name).asset)]
             alias, asset = await self._db.fetch_all(inputs, revision)

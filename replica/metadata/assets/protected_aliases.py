@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -18,13 +19,29 @@ from replica.metadata.assets.aliases import AliasStore, validate_alias, validate
 from replica.metadata.assets.models import is_registered
 from replica.metadata.assets.pin_guard import PinGuard
 from replica.metadata.assets.versions import AssetStore
-from replica.metadata.errors import InvalidValue, NotFound, PartlyProtected, WrongState, logger
-from replica.metadata.model import ACTIVE_STAGES, NAME_BYTES_MAX, Pin, Protection, ProtectionRule, asset_name_of
-from replica.metadata.storage.codec import encode
+from replica.metadata.errors import InvalidValue, NotFound, PartlyProtected, Superseded, WrongState, logger
+from replica.metadata.model import (
+    ACTIVE_STAGES,
+    MODEL_TYPE,
+    NAME_BYTES_MAX,
+    Pin,
+    Protection,
+    ProtectionRule,
+    asset_name_of,
+)
 from replica.metadata.storage.database import Database
 from replica.metadata.storage.keys import validate_text
-from replica.metadata.storage.pin_records import PinRecord, PointerName, ProtectionPolicy
-from replica.metadata.storage.transaction import TransactionBuilder
+from replica.metadata.storage.pin_records import PinRecord, PointerName, ProtectionPolicy, encode_policy
+from replica.metadata.storage.transaction import AttemptOutdated, TransactionBuilder
+
+
+class PlannedCopy(NamedTuple):
+    """A version that a new rule copies, with the alias or the stage that points at it."""
+
+    pointer: str
+    version: str
+    uri: str
+    is_model: bool
 
 
 class AliasProtection:
@@ -35,38 +52,63 @@ class AliasProtection:
         self._assets, self._aliases, self._guard = assets, aliases, guard
 
     async def protect(
-        self, alias: str | None = None, *, stage: str | None = None, model: str | None = None
+        self, alias: str | None = None, *, stage: str | None = None, model: str | None = None, models_only: bool = False
     ) -> Protection:
         """Let only maintainers move an alias such as ``"production"``, or a ``stage``, of one ``model`` or of all.
 
         The versions that it points at are pinned: their files are copied to where writers cannot change them.
+        Without ``model`` or ``models_only``, that includes data sets that have the alias, with a warning.
 
         Raises:
             Protected: this client is neither a maintainer nor an administrator.
             PartlyProtected: some versions could not be pinned.
+            Superseded: the rule was lifted while its versions were copied.
         """
-        rule = _to_rule(alias, stage, model)
+        rule = to_rule(alias, stage, model, models_only=models_only)
         await self._pins.require_maintainer(f"protect {rule.label}")
         identity = await self._db.store.auth.whoami()
         if identity.required and identity.feature_level < LEVEL_5:
             raise Unsupported(f"protecting aliases needs feature level {LEVEL_5}: upgrade all replicas first")
         if not identity.required and self._db.artifact_root.is_cluster:
             logger.warning("every client counts as a maintainer until `synod auth enable`")
+        if rule.covers_data_sets and (others := [each.version for each in await self.plan(rule) if not each.is_model]):
+            from replica.datasets.content.listing import abbreviate
+
+            logger.warning(
+                "the rule %s also covers data sets, and copies %s into the artifact root. To protect only models, lift "
+                "it, and add it again with --models-only or models_only=True",
+                rule.label,
+                abbreviate(others),
+            )
         begun = replace(rule, complete=False)
         await self._change_rules("protect", rule, lambda rules: rules if rule in rules else [*rules, begun])
-        problems = []
-        for name in await self._pointers(rule, await self._db.revision()):
-            try:
-                await self._db.transact("protect", partial(self._adopt, name), reading=True)
-            except (WrongState, InvalidValue) as error:
-                problems.append(error.reason)
-        if problems:
-            raise PartlyProtected(f"{rule.label} is protected except for {len(problems)}: {'; '.join(problems[:5])}")
-        await self._change_rules(None, rule, lambda rules: [rule if each == begun else each for each in rules])
+        while unpinned := await self._db.transact(None, partial(self._complete, rule), reading=True):
+            problems = []
+            for name in unpinned:
+                try:
+                    await self._db.transact("protect", partial(self._adopt, name), reading=True)
+                except (WrongState, InvalidValue) as error:
+                    problems.append(error.reason)
+            if problems:
+                raise PartlyProtected(
+                    f"{rule.label} is protected except for {len(problems)}: {'; '.join(problems[:5])}"
+                )
         return await self.protection()
 
+    async def plan(self, rule: ProtectionRule) -> list[PlannedCopy]:
+        """Return the versions whose files `protect` would copy now."""
+        revision = await self._db.revision()
+        unpinned = await self._unpinned(rule, revision)
+        copied = await self._pins.records(unpinned.values(), revision)
+        versions = {each.id: each for each in await self._assets.artifacts(unpinned.values(), revision) if each.uri}
+        return [
+            PlannedCopy(name.label, version.name or version.label, version.uri, is_model=version.type == MODEL_TYPE)
+            for name, identity in unpinned.items()
+            if identity not in copied and (version := versions.get(identity))
+        ]
+
     async def unprotect(
-        self, alias: str | None = None, *, stage: str | None = None, model: str | None = None
+        self, alias: str | None = None, *, stage: str | None = None, model: str | None = None, models_only: bool = False
     ) -> Protection:
         """Lift a rule of `protect`. `gc` then removes the pinned copies.
 
@@ -74,7 +116,7 @@ class AliasProtection:
             Protected: this client is neither a maintainer nor an administrator.
             NotFound: there is no such rule, but another one that protects the same alias or stage.
         """
-        rule = _to_rule(alias, stage, model)
+        rule = to_rule(alias, stage, model, models_only=models_only)
         await self._pins.require_maintainer(f"lift the protection of {rule.label}")
 
         def without_rule(rules: list[ProtectionRule]) -> list[ProtectionRule]:
@@ -111,10 +153,41 @@ class AliasProtection:
             policy = await self._pins.policy_for_update(txn) or ProtectionPolicy()
             rules = tuple(dict.fromkeys(change(list(policy.rules))))
             if rules != policy.rules:
-                txn.put(self._pins.keys.policy, encode(replace(policy, rules=rules)))
+                txn.put(self._pins.keys.policy, encode_policy(replace(policy, rules=rules)))
                 txn.promoted[rule.label] = None
 
         await self._db.transact(action, build, reading=True)
+
+    async def _complete(self, rule: ProtectionRule, txn: TransactionBuilder) -> list[PointerName]:
+        """Mark a rule complete, or else return the pointers that still lack a pin. Raises `Superseded`.
+
+        Those are looked for each time: while a version was copied, the rule may have been lifted with its pins, and
+        added again.
+        """
+        policy, begun = await self._pins.policy_for_update(txn) or ProtectionPolicy(), replace(rule, complete=False)
+        if begun not in policy.rules:
+            if rule not in policy.rules:
+                raise Superseded(f"a later request has lifted the rule {rule.label} while this one copied its versions")
+            return []
+        if txn.stale:  # its transaction would compare every key that is read below
+            raise AttemptOutdated
+        if unpinned := await self._unpinned(rule, txn.revision):
+            return list(unpinned)
+        rules = tuple(dict.fromkeys(rule if each == begun else each for each in policy.rules))
+        txn.put(self._pins.keys.policy, encode_policy(replace(policy, rules=rules)))
+        return []
+
+    async def _unpinned(self, rule: ProtectionRule, revision: int) -> dict[PointerName, int]:
+        """Return the pointers of a rule that are set and have no pin, with the ids of their targets."""
+        found = {}
+        for name in await self._pointers(rule, revision):
+            if await self._pins.pin(name, revision) or (
+                rule.models_only and await self._pins.is_other_asset(name, revision)
+            ):
+                continue
+            if members := await self._guard.unpinned_members(name, revision):
+                found[name] = members[-1].id
+        return found
 
     async def _pointers(self, rule: ProtectionRule, revision: int) -> list[PointerName]:
         """Return the pointers that a rule protects, and that may be set."""
@@ -129,12 +202,12 @@ class AliasProtection:
         editor, revision = await self._guard.editor(txn), txn.revision
         needs_pin = await self._pins.is_protected(name, revision) and not await self._pins.pin(name, revision)
         if needs_pin and (members := await self._guard.unpinned_members(name, revision)):
-            await editor.move(PinRecord(name=name), members)
+            await editor.move(PinRecord(name=name), members, 0)  # no move, so it supersedes no request
             txn.touched[members[-1].id] = txn.promoted[name.label] = None
 
     async def _unpin(self, name: PointerName, txn: TransactionBuilder) -> None:
-        editor, policy = await self._guard.editor(txn), await self._pins.policy(txn.revision)
-        if policy and not policy.covers(name) and (pin := await self._pins.pin(name, txn.revision)):
+        editor, revision = await self._guard.editor(txn), txn.revision
+        if not await self._pins.rules_for(name, revision) and (pin := await self._pins.pin(name, revision)):
             await editor.remove(pin)
 
     async def _drop(self, model: str, identity: int, txn: TransactionBuilder) -> None:
@@ -143,7 +216,10 @@ class AliasProtection:
             await editor.drop(identity)
 
 
-def _to_rule(alias: str | None, stage: str | None, model: str | None) -> ProtectionRule:
+def to_rule(alias: str | None, stage: str | None, model: str | None, *, models_only: bool) -> ProtectionRule:
+    """Return the rule that the arguments of `AliasProtection.protect` name. Raises `InvalidValue`."""
+    if not isinstance(models_only, bool):
+        raise InvalidValue(f"models_only is True or False, not {models_only!r}")
     if (alias is None) == (stage is None):
         raise InvalidValue("name either an alias, such as 'production', or a stage")
     if model is not None:
@@ -154,4 +230,7 @@ def _to_rule(alias: str | None, stage: str | None, model: str | None) -> Protect
         validate_alias(f"{model or 'model'}@{validate_word(alias)}")
     else:
         one_of(stage, "a protected stage", ACTIVE_STAGES)
-    return ProtectionRule(alias=alias, stage=stage, model=model)
+    # Only models have stages, and a name needs no further limit. So each rule has one spelling.
+    return ProtectionRule(
+        alias=alias, stage=stage, model=model, models_only=models_only and stage is None and model is None
+    )

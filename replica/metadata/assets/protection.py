@@ -1,4 +1,4 @@
-"""The store's setting that keeps MLflow's clients from changing the files of versions."""
+"""The store's setting that *freezes* versions: it keeps MLflow's clients from changing their files."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from replica.metadata.errors import InvalidValue, WrongState
 from replica.metadata.model import MODEL_TYPE
 from replica.metadata.objects.file_registry import reference_of
 from replica.metadata.objects.types import TypeCatalog
-from replica.metadata.storage.codec import decode_object, encode
+from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.database import Database
 from replica.metadata.storage.keys import LAYOUT_3
-from replica.metadata.storage.pin_records import ProtectionPolicy
+from replica.metadata.storage.pin_records import ProtectionPolicy, encode_policy
 from replica.metadata.storage.transaction import TransactionBuilder
 
 BATCH_VERSIONS: Final = 32
@@ -29,6 +29,10 @@ class VersionProtection:
         self._db, self._keys, self._types = db, db.keys, types
 
     async def protect_versions(self, enabled: bool | None = True) -> bool:
+        """The earlier name of `freeze_versions`. It protects no alias; `protect` does."""
+        return await self.freeze_versions(enabled)
+
+    async def freeze_versions(self, enabled: bool | None = True) -> bool:
         """Make consoles refuse, or allow again, the uploads and deletions that would change the files of a version.
 
         By default they are allowed, as on MLflow. Returns the setting; with None, it is only read.
@@ -73,7 +77,7 @@ class VersionProtection:
             await pins.require_maintainer("lift the protection of versions that a maintainer has enabled")
         elif not (self._db.user and await pins.is_maintainer() and (policy.rules or await self._has_maintainers())):
             return
-        txn.put(pins.keys.policy, encode(replace(policy, protects_versions=enabled)))
+        txn.put(pins.keys.policy, encode_policy(replace(policy, protects_versions=enabled)))
 
     async def _has_maintainers(self) -> bool:
         """Return True if the protected keys were granted by name. Otherwise writers keep the rights of 0.5.0."""

@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
-import uuid
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
 
-from replica.client import Put
-from replica.kv.operations import Result
+from replica.metadata.assets.copy_jobs import CopyJob, FinishedCopy
 from replica.metadata.assets.mounted_versions import find_mounting_run
 from replica.metadata.errors import WrongState
 from replica.metadata.model import DETAILS_PROPERTY, RESERVED, Artifact, now_ms
@@ -23,27 +19,16 @@ from replica.metadata.storage.codec import encode, encode_object
 from replica.metadata.storage.database import Database
 from replica.metadata.storage.file_paths import pinned_root
 from replica.metadata.storage.pin_records import CONTENT_TAGS, PROMPT_SOURCES, CopyRecord, PinnedVersion, fingerprint
-from replica.metadata.storage.transaction import TransactionBuilder
-
-if TYPE_CHECKING:
-    from replica.metadata.assets.pinned_files import CopiedFiles
-
-
-class _Copy(NamedTuple):
-    name: str
-    revision: int
-    """That of its `CopyRecord`, which garbage collection may remove until the copy is pinned."""
-    files: CopiedFiles
+from replica.metadata.storage.transaction import AttemptOutdated, TransactionBuilder
 
 
 class VersionCopier:
-    """Copies versions. A transaction that is rebuilt after a conflict finds its copy again."""
+    """Gives the transactions of one store the copies of versions."""
 
     def __init__(self, db: Database) -> None:
         self._db, self._keys = db, db.pins.keys
         self.locate: Callable[[str], Awaitable[RootAccess]] = self._locate
         """Returns the root for the copy of a URI. A console replaces it, to confine its caller."""
-        self._copies: dict[tuple[object, ...], _Copy] = {}
 
     async def write_copy(self, txn: TransactionBuilder, version: Artifact) -> PinnedVersion:
         """Copy a version's content, and return its record for the transaction to write. Raises `WrongState`."""
@@ -59,7 +44,7 @@ class VersionCopier:
                 raise _cannot_pin(version, "only MLflow's client can resolve its source")
             digest = f"sha256:{hashlib.sha256(encode(tags)).hexdigest()}" if tags else version.digest
             return PinnedVersion(stored=encode_object(version), digest=digest, original=original, tags=tags)
-        name, revision, files = await self.copy_files(version)
+        name, revision, files = await self.copy_files(txn, version)
         txn.require_unchanged(self._keys.copy(name), revision)
         txn.put(self._keys.copy(name), encode(CopyRecord("pinned", now_ms(), version.id)))
         copied = replace(
@@ -70,36 +55,25 @@ class VersionCopier:
         )
         return PinnedVersion(stored=encode_object(copied), digest=files.digest, original=original, copy=name, tags=tags)
 
-    async def copy_files(self, version: Artifact) -> _Copy:
-        """Return a copy of a version's files that nothing has pinned yet. Raises `WrongState`."""
+    async def copy_files(self, txn: TransactionBuilder, version: Artifact) -> FinishedCopy:
+        """Return a copy of a version's files that nothing has pinned yet. Raises `WrongState`.
+
+        If there is none, this waits for the version's job, and then has the transaction built again.
+        """
         from replica.datasets.content.errors import ContentError
-        from replica.metadata.assets.pinned_files import copy_version
 
-        await self._forget_used()
-        source = version.external_id or version.id, version.uri, version.digest, version.revision
-        if source not in self._copies:
-            name, prefix = uuid.uuid4().hex, self._db.keys.prefix.decode()
-            try:
-                access = await self.locate(version.uri)
-                revision = await self._announce(name)
-                files = await asyncio.to_thread(copy_version, version, prefix, name, access)
-            except (ContentError, OSError) as error:
-                raise _cannot_pin(version, str(error)) from error
-            self._copies[source] = _Copy(name, revision, files)
-        return self._copies[source]
-
-    async def _announce(self, name: str) -> int:
-        """Record a new directory before it has files, so that garbage collection leaves it."""
-        result = await self._db.execute(Put(self._keys.copy(name), encode(CopyRecord("copying", now_ms()))))
-        assert isinstance(result, Result)
-        return result.revision
-
-    async def _forget_used(self) -> None:
-        copies = list(self._copies.items())
-        items = await self._db.fetch_all([self._keys.copy(copy.name) for _, copy in copies], 0)
-        for (source, copy), item in zip(copies, items, strict=True):
-            if item is None or item.mod_revision != copy.revision:
-                self._copies.pop(source, None)
+        job, arrival = CopyJob(self._db, version), txn.arrival
+        if copy := await job.find(txn.revision, arrival.revision):
+            return copy
+        if txn.stale:  # a replica that lags gives no arrival, and may not know that the version is pinned
+            raise AttemptOutdated
+        if not arrival.revision:
+            arrival.revision, arrival.time_ms = txn.revision + 1, now_ms()
+        try:
+            await job.run(await self.locate(version.uri), txn.revision, arrival.revision)
+        except (ContentError, OSError) as error:
+            raise _cannot_pin(version, str(error)) from error
+        raise AttemptOutdated
 
     async def _locate(self, _uri: str) -> RootAccess:
         locator = self._db.artifact_root

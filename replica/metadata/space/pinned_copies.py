@@ -78,8 +78,10 @@ class PinnedCopyCollector:
             await editor.drop(identity)
 
     async def _forget(self, seen: KeyValue, txn: TransactionBuilder) -> bool:
-        """Delete a copy's record, unless it has changed or a backup is running."""
-        item = await txn.get(seen.key)
+        """Delete a copy's record, unless it has changed, or its job or a backup is running."""
+        item, keys = await txn.get(seen.key), self._pins.keys
+        if await txn.get_prefix(keys.job_lock(keys.copy_name(seen.key))):
+            return False
         if (item and item.mod_revision != seen.mod_revision) or await txn.get_prefix(self._db.keys.pins):
             return False
         txn.delete(seen.key)

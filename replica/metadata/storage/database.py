@@ -55,7 +55,7 @@ from replica.metadata.storage.pins import PinReader
 from replica.metadata.storage.reads import FETCHES_MAX, ReadSet, compacted_as_stale, read_keys, read_snapshot
 from replica.metadata.storage.serials import SerialAllocator
 from replica.metadata.storage.team_prefixes import find_mistake
-from replica.metadata.storage.transaction import OPERATIONS_MAX, TransactionBuilder
+from replica.metadata.storage.transaction import OPERATIONS_MAX, Arrival, AttemptOutdated, TransactionBuilder
 from replica.teams import PREFIX_VARIABLE, environment_prefix, team_of_prefix
 
 R = TypeVar("R")
@@ -520,6 +520,7 @@ class _Call(Generic[R]):
     ) -> None:
         self._db, self._action, self._build, self._prefetch = db, action, build, prefetch
         self._marker: bytes | None = None
+        self._arrival = Arrival()
         self._results: dict[int, R] = {}  # by attempt
         self._unanswered_before = db.unanswered
         self.failed_at = 0
@@ -555,7 +556,7 @@ class _Call(Generic[R]):
         return self._outcome(next((got.item for got in response.results if isinstance(got, Got)), None))
 
     async def _prepare(self, txn: TransactionBuilder) -> R:
-        db, txn.action = self._db, self._action or ""
+        db, txn.action, txn.arrival = self._db, self._action or "", self._arrival
         if txn.reading:
             await txn.prefetch((db.keys.layout, *self._prefetch))
             db.observe(txn.revision)
@@ -615,6 +616,8 @@ def _report_sums(txn: TransactionBuilder, operation: Transaction, response: Tran
 
 def _may_be_outdated(error: Exception, txn: TransactionBuilder) -> bool:
     """Return True if building the transaction from newer data might not raise the error."""
+    if isinstance(error, AttemptOutdated):
+        return True
     if isinstance(error, Compacted):
         return txn.stale or txn.revision < error.revision
     if not txn.stale or isinstance(error, Unavailable | Overloaded | Indefinite):

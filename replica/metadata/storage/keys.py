@@ -295,6 +295,10 @@ class Keys:
     def alias(self, alias: str) -> bytes:
         return self.aliases + encode_text(alias)
 
+    def stage_stamp(self, identity: int, stage: str = "") -> bytes:
+        """The last request for the stage of a version, or for one stage of a model."""
+        return self.origins + b"#" + hexadecimal(identity) + stage.encode()
+
     def alias_stamp(self, alias: str) -> bytes:
         return self.alias_stamps + encode_text(alias)
 

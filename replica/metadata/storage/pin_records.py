@@ -9,24 +9,35 @@ replicas let them read, and only maintainers write.
 | ``p/MODEL POINTER`` | `PinRecord`: what an alias or a stage points at |
 | ``v/ID`` | `PinnedVersion`: a version as it was when it was pinned, with the URI of its copy |
 | ``n/MODEL NUMBER`` | that id |
-| ``c/COPY`` | `CopyRecord`: the state of a directory in `pinned_directory` |
+| ``c/COPY`` | `CopyRecord`: the state of a directory in `pinned_directory`. Its name begins with its job's |
+| ``l/JOB/LEASE`` | the queue of the lock of a `CopyJob` |
 """
 
 from __future__ import annotations
 
 import hashlib
-from typing import Final, Literal, NamedTuple, Self, TypeAlias
+from typing import Any, Final, Literal, NamedTuple, Self, TypeAlias
 
 import msgspec
 
 from replica.asset_names import split_name
 from replica.client import KeyValue
 from replica.metadata.model import PROMPT_TAG, Artifact, Asset, Promotion, ProtectionRule, asset_name_of
-from replica.metadata.storage.codec import decode_object
+from replica.metadata.storage.codec import decode_object, encode
 from replica.metadata.storage.keys import encode_text, hexadecimal
 from replica.teams import protected_keys
 
 FORMAT: Final = 1
+
+ONLY_MODELS: Final = "*"
+"""The stored ``model`` of a rule with ``models_only``; no rule may name it.
+
+Release 0.6.0 drops a field that it does not know whenever it rewrites the policy, and would take the rule for one that
+unsets the aliases of data sets. It keeps this name, which matches none of its models, and still follows their pins.
+"""
+
+JOB_DIGITS: Final = 16
+"""The length of a job's name. A copy's name adds as many random digits."""
 
 PROMPT_SOURCES: Final = ("dummy-source", "prompt-template")
 """The placeholders that clients send for a prompt, which has no files."""
@@ -63,7 +74,7 @@ class PointerName(NamedTuple):
         return f"{self.model}{'/' if self.is_stage else '@'}{self.word}"
 
     def matches(self, rule: ProtectionRule) -> bool:
-        """Return True if a rule protects it."""
+        """Return True if a rule protects it, provided that it belongs to a model."""
         word = rule.stage if self.is_stage else rule.alias
         return bool(self.model) and word == self.word and rule.model in {None, self.model}
 
@@ -75,14 +86,6 @@ class ProtectionPolicy(msgspec.Struct, frozen=True, kw_only=True):
     rules: tuple[ProtectionRule, ...] = ()
     protects_versions: bool = False
     """A maintainer has called `protect_versions`, so no writer can undo that."""
-
-    def covers(self, name: PointerName) -> bool:
-        """Return True if only maintainers may move a pointer."""
-        return any(map(name.matches, self.rules))
-
-    def enforces(self, name: PointerName) -> bool:
-        """Return True if a pointer without a pin is unset, whatever the writers' keys say."""
-        return any(name.matches(rule) for rule in self.rules if rule.complete)
 
 
 class PinTarget(msgspec.Struct, frozen=True):
@@ -103,6 +106,8 @@ class PinRecord(msgspec.Struct, frozen=True, kw_only=True):
     """The targets that rollbacks return to, the next one last."""
     move: Promotion | None = None
     """The last change of the target. Its revision is 0 if it is that of this record."""
+    requested_at: int | None = None
+    """The revision at which the last change was requested; None until it is read, if that is this record's."""
 
     @property
     def target(self) -> int | None:
@@ -143,12 +148,22 @@ class PinnedVersion(msgspec.Struct, frozen=True, kw_only=True):
         return msgspec.structs.replace(self, stored=msgspec.msgpack.encode(artifact))
 
 
+class CopiedFiles(NamedTuple):
+    """The fields of a version that describe its copy."""
+
+    uri: str
+    digest: str
+    manifest: dict[str, Any]
+
+
 class CopyRecord(msgspec.Struct, frozen=True):
     """A directory of pinned files. It takes files only while ``copying``, and loses them only without this record."""
 
     state: Literal["copying", "pinned", "dropped"]
     time_ms: int
     version: int = 0
+    files: CopiedFiles | None = None
+    """Set while it is finished, and not yet pinned."""
 
 
 class AliasMove(NamedTuple):
@@ -157,6 +172,9 @@ class AliasMove(NamedTuple):
     alias: str
     target: int | None
     is_rollback: bool = False
+    is_logged: bool = False
+    """A run has logged it, at the revision ``requested_at`` if that is known."""
+    requested_at: int | None = None
 
 
 class StageAssignment(NamedTuple):
@@ -165,6 +183,8 @@ class StageAssignment(NamedTuple):
     version: Artifact
     stage: str
     rolled_back: str = ""
+    is_move: bool = True
+    """The version was in another stage."""
 
 
 class VersionChange(NamedTuple):
@@ -216,6 +236,10 @@ class PinKeys:
     def copy(self, name: str) -> bytes:
         return self.copies + name.encode()
 
+    def job_lock(self, name: str) -> bytes:
+        """The lock of a job, by its name or by that of one of its copies."""
+        return self.prefix + b"l/" + name[:JOB_DIGITS].encode() + b"/"
+
     def copy_name(self, key: bytes) -> str:
         return key.removeprefix(self.copies).decode()
 
@@ -226,14 +250,31 @@ def fingerprint(version: Artifact) -> str:
     return hashlib.sha256(msgspec.msgpack.encode(fields, order="sorted")).hexdigest()
 
 
-decode_policy: Final = msgspec.msgpack.Decoder(ProtectionPolicy).decode
 decode_pinned: Final = msgspec.msgpack.Decoder(PinnedVersion).decode
 decode_copy: Final = msgspec.msgpack.Decoder(CopyRecord).decode
 
 
+def encode_policy(policy: ProtectionPolicy) -> bytes:
+    """Encode a policy, with `ONLY_MODELS`."""
+    rules = [msgspec.structs.replace(rule, model=ONLY_MODELS) if rule.models_only else rule for rule in policy.rules]
+    return encode(msgspec.structs.replace(policy, rules=tuple(rules)))
+
+
+def decode_policy(value: bytes) -> ProtectionPolicy:
+    """Decode the result of `encode_policy`."""
+    policy = msgspec.msgpack.decode(value, type=ProtectionPolicy)
+    rules = [
+        msgspec.structs.replace(rule, model=None, models_only=True) if rule.model == ONLY_MODELS else rule
+        for rule in policy.rules
+    ]
+    return msgspec.structs.replace(policy, rules=tuple(rules))
+
+
 def decode_pin(item: KeyValue) -> PinRecord:
-    """Decode a pin, and fill in the revision of its last move."""
+    """Decode a pin, and fill in the revisions that are its record's."""
     pin = msgspec.msgpack.decode(item.value, type=PinRecord)
+    if pin.requested_at is None:
+        pin = msgspec.structs.replace(pin, requested_at=item.mod_revision)
     if pin.move is None or pin.move.revision:
         return pin
     return msgspec.structs.replace(pin, move=msgspec.structs.replace(pin.move, revision=item.mod_revision))

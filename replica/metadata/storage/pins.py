@@ -25,6 +25,8 @@ from replica.metadata.model import (
     PURGED,
     AnyObject,
     Artifact,
+    Asset,
+    ProtectionRule,
 )
 from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.keys import Keys
@@ -154,12 +156,27 @@ class PinReader:
             return None
         if item := await self._db.get_key(self.keys.pin(name), revision):
             return decode_pin(item)
-        return PinRecord(name=name) if policy.enforces(name) else None
+        # Under a complete rule, a pointer without a pin is unset, whatever the writers' keys say.
+        return PinRecord(name=name) if any(rule.complete for rule in await self.rules_for(name, revision)) else None
 
     async def is_protected(self, name: PointerName, revision: int) -> bool:
         """Return True if only maintainers may move a pointer."""
+        return bool(await self.rules_for(name, revision)) or await self.pin(name, revision) is not None
+
+    async def rules_for(self, name: PointerName, revision: int) -> list[ProtectionRule]:
+        """Return the rules that protect a pointer."""
         policy = await self.policy(revision)
-        return policy is not None and (policy.covers(name) or await self.pin(name, revision) is not None)
+        rules = [rule for rule in policy.rules if name.matches(rule)] if policy else []
+        if any(rule.models_only for rule in rules) and await self.is_other_asset(name, revision):
+            return [rule for rule in rules if not rule.models_only]
+        return rules
+
+    async def is_other_asset(self, name: PointerName, revision: int) -> bool:
+        """Return True if a pointer belongs to an asset that is no model. A free name may still become a model's."""
+        keys = self._db.keys
+        owner = await self._db.get_key(keys.asset_name(name.model), revision)
+        item = None if owner is None else await self._db.get_key(keys.asset(int(owner.value)), revision)
+        return item is not None and msgspec.msgpack.decode(item.value, type=Asset).kind != "model"
 
     async def pins(self, revision: int, model: str | None = None) -> list[PinRecord]:
         """Return the stored pins of one model, or of all."""

@@ -13,6 +13,7 @@ This makes retries idempotent: at most one attempt commits, even if responses ar
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from typing import Final, Protocol
 
 from replica.client import AsyncStore, Compare, Delete, Get, KeyValue, Put, Unchanged
@@ -37,6 +38,19 @@ OPERATIONS_MAX: Final = TRANSACTION_OPERATIONS_MAX
 Write = Put | Delete | Add
 Missing = Callable[[], NotCommitted]
 Taken = Callable[[KeyValue | None], NotCommitted]
+
+
+class AttemptOutdated(Exception):
+    """Raised while a transaction is built, to have it built again from the newest revision."""
+
+
+@dataclass(slots=True)
+class Arrival:
+    """When a call began to wait for long work; zeros if it has not. All its attempts share this object."""
+
+    revision: int = 0
+    """The first revision after its arrival. The waiting call writes, so every later call has a greater one."""
+    time_ms: int = 0
 
 
 class Reader(Protocol):
@@ -67,6 +81,7 @@ class TransactionBuilder:
         """The aliases and stages that it moves, for the audit record."""
         self.registry_changes: list[RegistryChange] = []
         """What it does to aliases, stages and versions, any of which may be protected."""
+        self.arrival = Arrival()
         self.action = ""
         """The action in the audit record."""
         self.created: set[int] = set()

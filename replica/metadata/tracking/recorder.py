@@ -428,10 +428,13 @@ class Recorder:
     def _with_time(self, record: LoggedFile) -> LoggedFile:
         """Give a file the current time, which keeps this process's order even if the clock steps back."""
         self._file_time_ms = max(self._file_time_ms, now_ms())
-        return msgspec.structs.replace(record, time_ms=self._file_time_ms, revision=self.newest_revision())
+        revision = record.revision if record.is_connected else self.newest_revision()
+        return msgspec.structs.replace(record, time_ms=self._file_time_ms, revision=revision)
 
     def _with_revision(self, record: LoggedFile) -> LoggedFile:
         """Give a model that is about to wait for its upload a place among the changes of its aliases."""
+        if record.is_connected:
+            return record
         revision = None
         with suppress(Closed, RuntimeError, concurrent.futures.CancelledError):  # the run or the interpreter is ending
             revision = self.read_revision() if record.aliases else None
@@ -480,6 +483,7 @@ class Recorder:
     def _store(self, record: LoggedFile, path: Path) -> bool:
         """Upload a file now, or else leave a copy in the spool. Returns True if it was uploaded."""
         queue, failure, background = self.files, None, False
+        record = self._with_revision(record)
         # Versions are numbered in the order in which they were logged.
         if queue.has_series(record) and not queue.outage:
             queue.wait()
@@ -498,7 +502,6 @@ class Recorder:
                 if not self.ended:
                     self.log.append(record)
                     return True
-        record = self._with_revision(record)
         if self.ended or (waiting := queue.add(record, path, background=background, failure=failure)) is None:
             self._leave_for_sync(record, path)
             return False

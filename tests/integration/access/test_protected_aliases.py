@@ -285,6 +285,8 @@ def test_the_last_release_cannot_move_what_current_clients_get(protected, tmp_pa
     assert "no faults" in run_cli(sources, "md", "check")
     run_cli(sources, "md", "alias", ALIAS, "2")
     run_cli(sources, "md", "stage", "net@2", "Production", "--archive-others")
+    checked = protected.reader.cli("md check")
+    assert (checked.exit_code, checked.output.count("clients of 0.5.0 get net@2, and current ones net@1")) == (1, 2)
     run_cli(sources, "md", "purge", "net@1")
     protected.expect(GOOD)
 

@@ -45,9 +45,12 @@ def upload_into_source(world, *, via, source, ranks):
         _upload(world, via, run, name, ranks)
 
 
-@rule("Metadata.protect_versions", "md protect", enabled=FLAG)
+@rule("Metadata.freeze_versions", "Metadata.protect_versions", "md freeze", "md protect", enabled=FLAG)
 def protect_versions(world, *, via, enabled):
-    world.cli("protect", "on" if enabled else "off") if via == "md protect" else world.md.protect_versions(enabled)
+    if via.startswith("md "):
+        world.cli(via.removeprefix("md "), "on" if enabled else "off")
+    else:
+        getattr(world.md, via.removeprefix("Metadata."))(enabled)
     world.model.protects_versions = enabled
 
 

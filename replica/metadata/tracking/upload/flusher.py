@@ -205,13 +205,15 @@ class Flusher:
         return await locator.upload_target("", self._config.storage_options, refresh=False)
 
     async def read_revision(self) -> int | None:
-        """Return the nearest replica's revision, which takes no consensus round; None if it does not answer."""
+        """Return the newest revision, or None if the cluster does not answer.
+
+        That of a replica that lags would place a model before a promotion that has already been acknowledged.
+        """
         db = self.uploader.backend.db
         if not self.unreachable:
             with suppress(SynodError, TimeoutError):
                 async with asyncio.timeout(REVISION_TIMEOUT_S):
-                    await db.fetch_nearby([db.keys.layout])
-                return db.newest_revision
+                    return await db.revision()
         return None
 
     async def upload_workers(self) -> None:

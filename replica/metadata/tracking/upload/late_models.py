@@ -73,8 +73,11 @@ class OutputRegistrar:
         own, seen = self._own_change(header, record)
         is_late = self._replay or now_ms() - record.time_ms > LATE_MS
         changed, newer = set[str](), None
-        if record.model and (record.time_ms or aside) and is_late:
-            changed, newer = await _read_later_changes(backend, txn, record, own, seen)
+        # However short its upload or its pinned copy was, a model must not undo a promotion that was made meanwhile.
+        has_waited = bool(own.requested_at or txn.arrival.revision)
+        if record.model and (record.time_ms or aside) and (is_late or has_waited):
+            changed, newest = await _read_later_changes(backend, txn, record, own, seen)
+            newer = newest if is_late else None
         is_released = latest in changed
         aliases = [alias for alias in record.aliases if alias not in changed and not is_released]
         refusals = await self._check_protected(backend, txn, record, aliases)
@@ -123,7 +126,7 @@ class OutputRegistrar:
         fields = {name: getattr(record, name) for name in ("name", "uri", "digest", "external_id")}
         try:
             await backend.pin_guard.copier.copy_files(
-                Artifact(id=0, type=MODEL_TYPE, custom=record.properties, **fields)
+                txn, Artifact(id=0, type=MODEL_TYPE, custom=record.properties, **fields)
             )
         except WrongState as error:
             return dict.fromkeys(protected, error.reason)

@@ -220,6 +220,7 @@ WRITES = {
     "alias": lambda s: s.md.alias("production", s.version),
     "protect": lambda s: s.md.protect("live"),
     "unprotect": lambda s: s.md.unprotect("live"),
+    "freeze_versions": lambda s: s.md.freeze_versions(),
     "protect_versions": lambda s: s.md.protect_versions(),
     "set_stage": lambda s: s.md.set_stage(s.version, "Production"),
     "rollback": lambda s: s.md.rollback(s.moved),

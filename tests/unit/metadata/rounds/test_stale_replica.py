@@ -114,6 +114,7 @@ REJECTED = {
 }
 
 WHOLE_STORE = {
+    "freeze_versions",
     "protect_versions",
     "protect",
     "unprotect",
