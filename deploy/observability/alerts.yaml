@@ -174,6 +174,38 @@ groups:
         annotations:
           summary: No backup has completed for hours, or ever.
           description: See the log of synod-backup.service or of the CronJob synod-backup.
+      - alert: SynodBackupDamaged
+        expr: max by (job) (synod_health{job="synod", check="backup_files"}) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: The backup has damaged files, and no intact originals to replace them from.
+          description: The log of the last backup names them.
+      # A rehearsal that may not write to the backup cannot note its failure there. The series of the chart's CronJob
+      # show that, if kube-state-metrics is scraped.
+      - alert: SynodRehearsalFailed
+        expr: >-
+          max(synod_health{job="synod", check="rehearsal"}
+          or (kube_cronjob_status_last_schedule_time{cronjob=~".*synod.*-rehearsal"}
+          unless kube_cronjob_status_last_schedule_time <= kube_cronjob_status_last_successful_time
+          unless kube_cronjob_status_active > 0)) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: The last rehearsal of a restore has failed.
+          description: Its log names the remedy. Apply that, and rehearse again.
+      - alert: SynodAliasDiffersFromPin
+        expr: max by (job) (synod_health{job="synod", check="pins"}) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: Old clients get another version than current ones for a protected alias or stage.
+          description: The log of the last backup names it, with the commands that correct it.
+      - alert: SynodComparisonFailed
+        expr: max by (job) (synod_health{job="synod", check="comparison"}) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: The periodic comparison of the replicas fails, so a difference would go unnoticed.
+          description: "`synod status` says why, and `synod verify` tries again."
   # These need no particular job, except that a console must once have been scraped to be missed.
   - name: synod-console
     rules:

@@ -100,7 +100,7 @@ def take_backup(
             else:
                 summary = write_entries(destination, header, stream.pages)
             for member in members if record and confirmed is not None else ():
-                streams.record(member.endpoint)
+                streams.notify(member.endpoint, "RecordBackup", b"")
             return replace(summary, source=stream.source)
     if header.per_key:
         raise BackupError(f"protocol {header.protocol!r} orders by key, so there is no revision {revision}")
@@ -109,11 +109,25 @@ def take_backup(
 
 def record_backup(store: Store) -> None:
     """Report a finished backup to the members, which export its time. Blocks."""
+    _notify_members(store, "RecordBackup", b"")
+
+
+def record_findings(store: Store, *, damaged_files: int, rehearsal_failed: bool, pin_mismatches: int) -> None:
+    """Report what a complete backup has found to the members, which warn of it until the next report. Blocks."""
+    from replica.wire.typed import RecordFindingsRequest
+
+    request = RecordFindingsRequest(
+        damaged_files=damaged_files, rehearsal_failed=rehearsal_failed, pin_mismatches=pin_mismatches
+    )
+    _notify_members(store, "RecordFindings", request.SerializeToString())
+
+
+def _notify_members(store: Store, method: str, request: bytes) -> None:
     if isinstance(port := open_port(store.url, store.options.port_options()), AdminPort):
         with closing(BackupStreams(port)) as streams:
             for status in store.status(timeout_s=STATUS_TIMEOUT_S):
                 if status.reachable and status.epoch:
-                    streams.record(status.endpoint)
+                    streams.notify(status.endpoint, method, request)
 
 
 def _read_revision(store: Store) -> int:

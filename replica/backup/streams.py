@@ -74,10 +74,10 @@ class BackupStreams:
 
         return BackupStream(header, pages(), parts[0].source, parts[0].incremental)
 
-    def record(self, endpoint: str) -> None:
-        """Report a complete backup to a replica. If that fails, its metric only looks older."""
+    def notify(self, endpoint: str, method: str, request: bytes) -> None:
+        """Report on a backup to a replica. If that fails, as on an earlier release, it keeps the last report."""
         with suppress(BackupError):
-            list(self._call(endpoint, "RecordBackup", b"", RECORD_TIMEOUT_S))
+            list(self._call(endpoint, method, request, RECORD_TIMEOUT_S))
 
     def _call(self, endpoint: str, method: str, request: bytes, timeout_s: float = STALL_TIMEOUT_S) -> Iterator[bytes]:
         responses, run = self._port.call_admin(endpoint, method, request), self._runner.get_loop().run_until_complete

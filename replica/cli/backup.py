@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from replica.cli.complete_backup import back_up_all
+from replica.cli.complete_backup import back_up_all, scrub_option
 from replica.cli.connection import connection_options, open_store
 from replica.cli.exit_status import EXIT_STATUS_HELP, USAGE, exit_on_error, fail
 from replica.cli.local_store import require_local_store, with_local_default
@@ -47,12 +47,13 @@ if TYPE_CHECKING:
 @click.option(
     "--include", multiple=True, metavar="DIRECTORY|URL", help="With --all: also save what artifacts name in here."
 )
-@click.option("--repair", is_flag=True, help="With --all: read the copies that FILE has, and replace damaged ones.")
+@click.option("--repair", is_flag=True, help="With --all: read all copies that FILE has, and replace damaged ones.")
 @click.option(
     "--allow-missing-external",
     is_flag=True,
     help="With --all: only report unreachable files outside the artifact root.",
 )
+@scrub_option
 @connection_options
 def backup(
     file: str,
@@ -68,6 +69,7 @@ def backup(
     include: tuple[str, ...] = (),
     repair: bool = False,
     allow_missing_external: bool = False,
+    scrub_mib: int | None = None,
     **connection: Any,
 ) -> None:
     """Write all keys, leases, users and roles to FILE, or with - to standard output, while the store keeps serving.
@@ -84,6 +86,8 @@ def backup(
         raise click.UsageError("--all excludes -, --revision and --verify; see `synod restore --rehearse`")
     if not complete and any((artifacts, include, repair, allow_missing_external, "://" in file)):
         raise click.UsageError("--artifacts, --include, --repair, --allow-missing-external and a URL need --all")
+    if not complete and scrub_mib is not None:
+        raise click.UsageError("--scrub-mib needs --all")
     is_local = data is not None or quorum is False
     if not complete:
         _check_file(file, keep, verify=verify)
@@ -102,7 +106,7 @@ def backup(
     # A file: store admits one process, and its keys can be read only while it is not open.
     is_served = not (is_local or connection["endpoints"].startswith("file:"))
     options: dict[str, Any] = {"keep": keep, "artifacts": artifacts, "include": include, "repair": repair}
-    options["allow_missing_external"] = allow_missing_external
+    options |= {"allow_missing_external": allow_missing_external, "scrub_mib": scrub_mib}
     back_up_all(file, write, connection if is_served else None, as_json=as_json, **options)
 
 

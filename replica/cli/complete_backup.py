@@ -21,6 +21,14 @@ if TYPE_CHECKING:
     from replica.backup.complete.creation import CompleteReport
     from replica.backup.summary import BackupSummary
     from replica.metadata.backup.repository import Repository
+    from replica.metadata.backup.scrubbing import ScrubReport
+
+scrub_option = click.option(
+    "--scrub-mib",
+    type=click.IntRange(min=0),
+    metavar="N",
+    help="Verify a rotating share of the reused copies, up to N MiB; 0 for none.  [default: 1024]",
+)
 
 
 def is_repository(source: str) -> bool:
@@ -39,6 +47,7 @@ def back_up_all(
     repair: bool,
     as_json: bool,
     allow_missing_external: bool = False,
+    scrub_mib: int | None = None,
 ) -> None:
     """Take a complete backup, and prune. ``connection`` is None if the cluster can accept no pins."""
     import msgspec
@@ -46,7 +55,8 @@ def back_up_all(
     from replica.backup.complete.creation import CompleteBackup
     from replica.backup.complete.pruning import prune
     from replica.backup.complete.snapshots import CompleteBackups
-    from replica.backup.online import record_backup
+    from replica.backup.online import record_backup, record_findings
+    from replica.metadata.backup.scrubbing import SCRUB_BYTES
     from replica.metadata.storage.addresses import process_root
     from replica.metadata.tracking.artifacts.progress import progress_bar
 
@@ -63,10 +73,18 @@ def back_up_all(
                 verify=repair,
                 allow_missing_external=allow_missing_external,
                 progress=progress,
+                scrub_bytes=SCRUB_BYTES if scrub_mib is None else scrub_mib << 20,
             )
             report = backup.run(partial(write_keys, record=False), store)
         if store is not None and not (report.problems or report.possibly_behind):
             record_backup(store)
+        if store is not None:
+            record_findings(
+                store,
+                damaged_files=len(report.scrub.damaged),
+                rehearsal_failed=bool(report.failed_rehearsal),
+                pin_mismatches=len(report.pin_mismatches),
+            )
         if not as_json:
             _print_backup(report)
         pruned = prune(backups, report.snapshot, keep) if keep else None
@@ -92,8 +110,17 @@ def _print_backup(report: CompleteReport) -> None:
             lines.append(
                 f"{store.prefix} outside the root, and not copied (see --include): {abbreviate(store.external)}"
             )
+    lines += describe_scrub(report.scrub)
     lines.append(f"copied {report.copied_files} new files; the backup grew by {report.copied_bytes:,} bytes")
     _echo([*lines, *(f"not backed up: {problem}" for problem in report.problems)], report.warnings)
+
+
+def describe_scrub(report: ScrubReport) -> list[str]:
+    """Return the lines about the reused copies that a backup has verified, and those that it never does."""
+    lines = [f"verified {report.files} reused copies, {report.bytes:,} bytes"] if report.files else []
+    if report.too_large:
+        lines.append(f"{report.too_large} copies are larger than --scrub-mib, and are left to rehearsals")
+    return lines
 
 
 def list_snapshots(source: str) -> None:
@@ -186,7 +213,10 @@ def rehearse(source: str | Path, snapshot: str | None) -> None:
     lines = [f"restored {report.contents} into a temporary store", *filter(None, [report.rights])]
     lines += [f"{prefix} checked {count} objects" for prefix, count in report.objects.items()]
     verdict = f"{len(report.problems)} problems" if report.problems else "the backup can be restored"
-    _echo([*lines, *report.problems, f"verified {report.files} files: {verdict}"], report.warnings)
+    _echo(
+        [*lines, *report.problems, *filter(None, [report.remedy]), f"verified {report.files} files: {verdict}"],
+        report.warnings,
+    )
     sys.exit(FAILED if report.problems else 0)
 
 

@@ -38,6 +38,8 @@ from .v1.admin_pb2 import (
     MetricsRequest,
     RecordBackupReply,
     RecordBackupRequest,
+    RecordFindingsReply,
+    RecordFindingsRequest,
     ReplaceMemberReply,
     ReplaceMemberRequest,
     SetArtifactRootReply,
@@ -188,6 +190,7 @@ __all__ = [
     "SwitchProtocolReply", "SwitchProtocolRequest", "TakeSnapshotRequest", "VerifiedReplica", "VerifyReply",
     "VerifyRequest", "YieldReply", "YieldRequest", "add_admin_servicer", "admin_stub",
     "BackupChunk", "BackupRequest", "RecordBackupReply", "RecordBackupRequest", "SettingsReply", "SettingsRequest",
+    "RecordFindingsReply", "RecordFindingsRequest",
     # names
     "ADMIN", "PEER", "SESSION", "WIRE_VERSION", "method_path",
 ]  # fmt: skip

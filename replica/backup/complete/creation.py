@@ -24,9 +24,11 @@ from replica.metadata.assets.stored_files import path_in
 from replica.metadata.backend import Backend
 from replica.metadata.backup.creation import SavedFiles, SnapshotWriter
 from replica.metadata.backup.repository import BackupError
+from replica.metadata.backup.scrubbing import SCRUB_BYTES, Scrub, ScrubReport, read_failed_rehearsal
 from replica.metadata.errors import WrongLayout
 from replica.metadata.maintenance import to_root
 from replica.metadata.model import Artifact
+from replica.metadata.pin_check import find_pin_mismatches
 from replica.metadata.storage.addresses import ROOT_VARIABLE, root_uri
 from replica.metadata.storage.artifact_root import RootAccess, RootLocator
 from replica.metadata.storage.codec import decode_object
@@ -70,6 +72,11 @@ class CompleteReport(msgspec.Struct, kw_only=True):
     warnings: list[str] = []
     problems: list[str] = []
     """Files that are missing, unreadable or damaged, and so not in the backup."""
+    scrub: ScrubReport = msgspec.field(default_factory=ScrubReport)
+    failed_rehearsal: str = ""
+    """The snapshot of the last rehearsal, if that has failed."""
+    pin_mismatches: list[str] = []
+    """The protected aliases and stages of the running cluster that differ from their pins."""
 
 
 class CompleteBackup:
@@ -78,7 +85,8 @@ class CompleteBackup:
     Args:
         artifacts: the artifact root, in place of each store's own.
         include: further locations whose files are saved if artifacts name them.
-        verify: read the blobs that the backup has already, and replace damaged ones.
+        verify: read all blobs that the backup has already, and replace damaged ones.
+        scrub_bytes: otherwise, do so for a rotating share of this size.
         allow_missing_external: a file outside the root and ``include`` that cannot be saved gives only a warning.
     """
 
@@ -91,11 +99,13 @@ class CompleteBackup:
         verify: bool = False,
         allow_missing_external: bool = False,
         progress: Progress | None = None,
+        scrub_bytes: int = SCRUB_BYTES,
     ) -> None:
         self._backups, self._repository = backups, backups.repository
         self._artifacts, self._included = artifacts and to_root(artifacts), [to_root(location) for location in include]
         self._verify, self._progress = verify, progress
         self._allow_missing_external = allow_missing_external
+        self._scrub = Scrub(self._repository, scrub_bytes)
         self._report = CompleteReport()
 
     def run(self, write_keys: Callable[..., BackupSummary], store: Store | None) -> CompleteReport:
@@ -108,7 +118,8 @@ class CompleteBackup:
         with RepositoryLock(self._repository, "backup") as lock, scratch_directory() as directory:
             lock.wait_for_pruning()
             self._repository.index_blobs()
-            digests, file = self._read_stamps(), directory / "keys"
+            (digests, blobs), file = self._read_last_snapshot(), directory / "keys"
+            self._scrub.begin(blobs)
             with ExitStack() as pins:
                 summary, prefixes = self._write_pinned(file, write_keys, store, pins)
                 stores = self._save_stores(file, summary.header, prefixes, digests, store) if prefixes else []
@@ -117,8 +128,10 @@ class CompleteBackup:
             snapshot = CompleteSnapshot(
                 header=summary.header, footer=summary.footer, keys=keys, stores=stores, source=summary.source
             )
+            self._report.scrub = self._scrub.finish()
             lock.check()
             name = self._backups.add(snapshot)
+        self._add_findings(store, prefixes)
         return msgspec.structs.replace(
             self._report,
             snapshot=name,
@@ -131,15 +144,40 @@ class CompleteBackup:
             problems=snapshot.problems,
         )
 
-    def _read_stamps(self) -> dict[str, str]:
-        """Return the digests that the last snapshot has for files whose store lacks them."""
+    def _add_findings(self, store: Store | None, prefixes: Sequence[str]) -> None:
+        """Report what else an operator must know. A backup is the one job that runs often, and reads every store."""
+        report = self._report
+        report.failed_rehearsal = read_failed_rehearsal(self._repository)
+        if report.failed_rehearsal:
+            report.warnings.append(
+                f"the rehearsal of {report.failed_rehearsal} has failed, and none has passed since: run "
+                "`synod restore --rehearse` again"
+            )
+        report.warnings += report.scrub.warnings
+        if store is None:
+            return
+        for prefix in prefixes:
+            try:
+                found = store.call(partial(_find_pin_mismatches, prefix))
+            except (SynodError, *UNREADABLE) as error:
+                report.warnings.append(f"{prefix} its protected aliases were not compared with their pins: {error}")
+            else:
+                report.pin_mismatches += [f"{prefix} {mismatch}" for mismatch in found]
+        report.warnings += report.pin_mismatches
+
+    def _read_last_snapshot(self) -> tuple[dict[str, str], set[str]]:
+        """Return the digests that it has for files whose store lacks them, and all its blobs."""
         if (names := self._backups.names()) and not self._verify:
             with suppress(ContentError):
-                parts = [part for store in self._backups.read(names[-1]).stores for part in store.catalog]
-                files = (file for entry in self._backups.catalog(parts) for file in entry.files)
-                return {file.stamp: file.digest for file in files if file.stamp}
+                snapshot = self._backups.read(names[-1])
+                parts = [part for store in snapshot.stores for part in store.catalog]
+                digests, blobs = dict[str, str](), {*snapshot.keys, *parts}
+                for entry in self._backups.catalog(parts):
+                    digests |= {file.stamp: file.digest for file in entry.files if file.stamp}
+                    blobs.update(file.digest for file in entry.files)
+                return digests, blobs
             self._verify = True  # the last snapshot is damaged, and this one must not share its blobs unread
-        return {}
+        return {}, set()
 
     def _write_pinned(
         self, file: Path, write_keys: Callable[..., BackupSummary], store: Store | None, pins: ExitStack
@@ -258,6 +296,14 @@ class CompleteBackup:
             raise
         except UNREADABLE as error:  # one team's keys must not keep the others from being backed up
             return SavedFiles([], set(), [f"its files cannot be listed: {error}"], [], {})
+
+
+async def _find_pin_mismatches(prefix: str, live: AsyncStore) -> list[str]:
+    backend = Backend(live, prefix=prefix)
+    # Opening the store would create it again, if its team has just been removed.
+    if await backend.db.get_key(backend.db.pins.keys.policy) is None:
+        return []
+    return await find_pin_mismatches(backend, await backend.db.revision())
 
 
 async def _find_rewritten(prefix: str, mismatched: Mapping[str, Artifact], live: AsyncStore) -> list[str]:

@@ -45,7 +45,7 @@ def extract_store(backups: CompleteBackups, name: str, prefix: str) -> Iterator[
         backups.write_keys(complete, directory / "keys")
         with scratch_store(directory / "keys") as (store, revision):
             origin, left_out = store.call(partial(_export, prefix, revision, trace_root, directory / "records"))
-            protects_versions = Metadata(store, prefix=prefix).protect_versions(None) or msgspec.UNSET
+            protects_versions = Metadata(store, prefix=prefix).freeze_versions(None) or msgspec.UNSET
             protected = Metadata(store, prefix=prefix).protection().rules or msgspec.UNSET
         problems += left_out
         repository = Repository(directory / "repository", base=backups.repository)

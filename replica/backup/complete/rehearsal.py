@@ -1,4 +1,7 @@
-"""Rehearsal of a restore: into a temporary store, which is checked. It reads only the backup, and writes nothing else.
+"""Rehearsal of a restore: into a temporary store, which is checked. It reads only the backup.
+
+If it may write there, it marks the damaged blobs and notes a failure. The next backup then replaces the blobs, and has
+the replicas raise an alert.
 
 The artifacts of a complete backup are verified where they lie, so its rehearsal needs no space for them.
 """
@@ -6,7 +9,8 @@ The artifacts of a complete backup are verified where they lie, so its rehearsal
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+import shlex
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -16,9 +20,11 @@ import msgspec
 from replica.backup.summary import describe_rights, warnings_of
 from replica.client import AsyncStore, Store, connect
 from replica.datasets.content.digests import Progress, ProgressMeter
+from replica.datasets.content.errors import ContentError, NoData
 from replica.datasets.content.manifest import MANIFEST, Manifest
 from replica.metadata.assets.stored_files import SHA256, find_root, map_in_threads
 from replica.metadata.backup.repository import BackupError, CatalogEntry, Repository, has_content
+from replica.metadata.backup.scrubbing import find_damaged, mark_damaged, record_rehearsal
 from replica.metadata.backup.trace_files import TRACES
 from replica.metadata.check import check
 from replica.metadata.model import FILE_TYPE, Artifact
@@ -47,6 +53,8 @@ class RehearsalReport(msgspec.Struct, kw_only=True):
     """The distinct files that were verified."""
     warnings: list[str] = []
     problems: list[str] = []
+    remedy: str = ""
+    """What to do about damaged or missing copies."""
 
 
 def rehearse_file(file: Path) -> RehearsalReport:
@@ -61,9 +69,65 @@ def rehearse_file(file: Path) -> RehearsalReport:
 def rehearse_repository(location: str, name: str | None, progress: Progress | None = None) -> RehearsalReport:
     """Like `rehearse_file`, for a complete backup or that of one metadata store. Also raises `ContentError`."""
     if complete := choose_complete(location, name):
-        return _rehearse_complete(CompleteBackups(location), complete, progress)
+        return _rehearse_and_record(location, complete, progress)
     if not Repository(location).snapshots():
         raise BackupError(f"there is no finished backup of `synod backup --all` or `synod md backup` at {location}")
+    repository, command = Repository(location), ["synod", "md", "backup", location]
+    name = repository.choose(name)
+    try:
+        report = _rehearse_store(location, name, progress)
+    except (BackupError, NoData) as error:
+        remedy = _mark(repository, _find_damaged_in_store(repository, name), command, "--verify")
+        raise type(error)(f"{error}. {remedy}") from None
+    if report.problems and (damaged := _find_damaged_in_store(repository, name)):
+        report.remedy = _mark(repository, damaged, command, "--verify")
+    return report
+
+
+def _find_damaged_in_store(repository: Repository, name: str) -> set[str]:
+    """Return the damaged blobs of a snapshot of `synod md backup`, as far as its catalog can be read."""
+    blobs = set[str]()
+    with suppress(ContentError):
+        snapshot = repository.read_snapshot(name)
+        blobs.update(snapshot.records, snapshot.catalog)
+        for entry in repository.read_lines(snapshot.catalog, msgspec.json.Decoder(CatalogEntry)):
+            blobs.update(file.digest for file in entry.files)
+    return find_damaged(repository, blobs)
+
+
+def _mark(repository: Repository, damaged: Collection[str], command: list[str], option: str) -> str:
+    """Mark blobs, and return the remedy. ``option`` makes the backup ``command`` verify all of them."""
+    repair = f"`{shlex.join([*command, option])}`"
+    if damaged and mark_damaged(repository, damaged):
+        remedy = f"The damaged copies are marked: the next backup, or {repair}, replaces them from their originals"
+    else:
+        remedy = f"Run {repair}, which replaces damaged and missing copies from their originals"
+    return f"{remedy}. Then rehearse again"
+
+
+def _rehearse_and_record(location: str, name: str, progress: Progress | None) -> RehearsalReport:
+    backups, command = CompleteBackups(location), ["synod", "backup", location, "--all"]
+    repository = backups.repository
+    try:
+        report, unusable = _rehearse_complete(backups, name, progress)
+    except Exception as error:
+        record_rehearsal(repository, name, has_failed=True)
+        if not isinstance(error, BackupError | NoData):
+            raise
+        parts = list[str]()
+        with suppress(ContentError):
+            snapshot = backups.read(name)
+            parts += [*snapshot.keys, *(part for store in snapshot.stores for part in store.catalog)]
+        remedy = _mark(repository, find_damaged(repository, parts), command, "--repair")
+        raise type(error)(f"{error}. {remedy}") from None
+    if unusable:
+        report.remedy = _mark(repository, unusable, command, "--repair")
+    if not record_rehearsal(repository, name, has_failed=bool(report.problems)):
+        report.warnings.append(f"the result cannot be noted in {backups.location}, so no alert will follow it")
+    return report
+
+
+def _rehearse_store(location: str, name: str, progress: Progress | None) -> RehearsalReport:
     with (
         scratch_directory() as directory,
         process_root(str(directory / "root")),
@@ -79,7 +143,10 @@ def rehearse_repository(location: str, name: str | None, progress: Progress | No
     )
 
 
-def _rehearse_complete(backups: CompleteBackups, name: str, progress: Progress | None) -> RehearsalReport:
+def _rehearse_complete(
+    backups: CompleteBackups, name: str, progress: Progress | None
+) -> tuple[RehearsalReport, set[str]]:
+    """Return the report, and the digests of the files whose copies are damaged or missing."""
     snapshot = backups.read(name)
     catalogs = {files.prefix: list(backups.catalog(files.catalog)) for files in snapshot.stores}
     with scratch_directory() as directory:
@@ -93,19 +160,26 @@ def _rehearse_complete(backups: CompleteBackups, name: str, progress: Progress |
                     backups.repository, place_files((each for each in entries if each.object == TRACES), trace_root)
                 )
                 with suppress(*UNREADABLE):  # the check of the keys has reported it
-                    faults = store.call(partial(_check_catalog, files, entries, trace_root, revision))
-                    report.problems += [f"{files.prefix} {fault}" for fault in faults]
+                    gaps = store.call(partial(_check_catalog, files, entries, trace_root, revision))
+                    report.problems += [f"{files.prefix} {gap}" for gap in gaps]
     placements = [placement for entries in catalogs.values() for placement in place_files(entries, None)]
     report.contents = f"snapshot {name}, {report.contents},"
     report.files = len({placement.file.digest for placement in placements})
     report.warnings += snapshot.warnings
-    report.problems += _verify_blobs(backups.repository, placements, progress)
+    faults = _verify_blobs(backups.repository, placements, progress)
+    report.problems += sorted(
+        {
+            f"{each.root}{each.path}: its copy in the backup is {faults[each.file.digest]}"
+            for each in placements
+            if each.file.digest in faults
+        }
+    )
     report.problems += [f"not backed up: {problem}" for problem in snapshot.problems]
-    return report
+    return report, set(faults)
 
 
-def _verify_blobs(repository: Repository, placements: Sequence[Placement], progress: Progress | None) -> list[str]:
-    """Read each file once, and return a problem for each place that it cannot be restored to."""
+def _verify_blobs(repository: Repository, placements: Sequence[Placement], progress: Progress | None) -> dict[str, str]:
+    """Read each file once, and return which are ``missing`` or ``damaged``, by digest."""
     sizes = {placement.file.digest: placement.file.size for placement in placements}
     meter = ProgressMeter(progress, sum(sizes.values()))
 
@@ -114,14 +188,8 @@ def _verify_blobs(repository: Repository, placements: Sequence[Placement], progr
         meter.add(sizes[digest])
         return is_intact
 
-    intact = dict(zip(sizes, asyncio.run(map_in_threads(verify, list(sizes))), strict=True))
-    return sorted(
-        {
-            f"{each.root}{each.path}: its copy in the backup is {'missing' if state is None else 'damaged'}"
-            for each in placements
-            if not (state := intact[each.file.digest])
-        }
-    )
+    states = zip(sizes, asyncio.run(map_in_threads(verify, list(sizes))), strict=True)
+    return {digest: "missing" if is_intact is None else "damaged" for digest, is_intact in states if not is_intact}
 
 
 def _check_keys(file: Path, store: Store, revision: int) -> RehearsalReport:
@@ -141,7 +209,9 @@ def _check_keys(file: Path, store: Store, revision: int) -> RehearsalReport:
             report.problems.append(f"{prefix} cannot be checked: {error}")
             continue
         report.objects[prefix] = checked.objects
-        report.problems += [f"{prefix} {fault}" for fault in checked.faults]
+        # The backup has an alias that differs from its pin as the cluster has it, so that is no fault of the backup.
+        report.warnings += [f"{prefix} {mismatch}" for mismatch in checked.pin_mismatches]
+        report.problems += [f"{prefix} {fault}" for fault in checked.faults if fault not in checked.pin_mismatches]
     return report
 
 

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import click
 
-from replica.cli.complete_backup import metadata_backup, snapshot_names
+from replica.cli.complete_backup import describe_scrub, metadata_backup, scrub_option, snapshot_names
 from replica.cli.connection import open_store
 from replica.cli.exit_status import EXIT_STATUS_HELP, FAILED, exit_on_error, fail
 from replica.cli.md.common import (
@@ -105,9 +105,17 @@ def relocate(*, old: str, new: str, dry_run: bool, force: bool, as_json: bool, *
     "--include", multiple=True, metavar="DIRECTORY|URL", help="Also save what artifacts name in here; repeatable."
 )
 @click.option("--verify", is_flag=True, help="Read the copies that the backup has, and replace damaged ones.")
+@scrub_option
 @store_options
 def backup(
-    *, destination: str, artifacts: str | None, include: tuple[str, ...], verify: bool, as_json: bool, **connection: Any
+    *,
+    destination: str,
+    artifacts: str | None,
+    include: tuple[str, ...],
+    verify: bool,
+    as_json: bool,
+    scrub_mib: int | None = None,
+    **connection: Any,
 ) -> None:
     """Back up the metadata with its files to DESTINATION, a directory or a URL such as s3://bucket/backup.
 
@@ -123,9 +131,13 @@ def backup(
         progress_bar("backing up") as progress,
     ):
         check_source(metadata, "backed up")
-        report = metadata.backup(destination, include=include, verify=verify, progress=progress)
+        limit = None if scrub_mib is None else scrub_mib << 20
+        report = metadata.backup(destination, include=include, verify=verify, progress=progress, scrub_bytes=limit)
+    for warning in report.scrub.warnings:
+        click.echo(printable(f"Warning: {warning}"), err=True)
     lines = [
         f"snapshot {report.snapshot}: {report.records} records at revision {report.revision}, {report.files} files",
+        *describe_scrub(report.scrub),
         f"copied {report.copied_files} new files; the backup grew by {report.copied_bytes:,} bytes",
     ]
     if report.external:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
-from replica.metadata.arguments import as_tuple
+from replica.metadata.arguments import as_int, as_tuple
 from replica.metadata.maintenance import Location, to_root
 from replica.metadata.store import AsyncMetadata
 
@@ -26,6 +26,7 @@ async def backup(
     verify: bool = False,
     storage_options: Mapping[str, Any] | None = None,
     progress: Callable[[int, int], None] | None = None,
+    scrub_bytes: int | None = None,
 ) -> BackupReport:
     """Add a snapshot of the metadata and its files to a directory or URL. Only what is new there is copied.
 
@@ -34,7 +35,8 @@ async def backup(
     Args:
         artifacts: the artifact root; by default ``SYNOD_ARTIFACTS``, the recorded one, or a local directory.
         include: further directories or URLs. The files that artifacts name in them are saved too.
-        verify: read the copies that the backup already has, and replace damaged ones.
+        verify: read all copies that the backup already has, and replace damaged ones.
+        scrub_bytes: otherwise, do so for a rotating share of this size: by default 1 GiB, and for 0 none.
         storage_options: passed to fsspec, for the backup and the root.
         progress: called with the bytes done and the total.
 
@@ -43,11 +45,13 @@ async def backup(
     """
     from replica.metadata.backup.creation import SnapshotWriter
     from replica.metadata.backup.repository import Repository
+    from replica.metadata.backup.scrubbing import SCRUB_BYTES
 
+    limit = SCRUB_BYTES if scrub_bytes is None else as_int(scrub_bytes, "scrub_bytes", least=0)
     root, options = await self.backend.db.artifact_root.locate(artifacts and to_root(artifacts), storage_options)
     roots = [root, *map(to_root, as_tuple(include, "include"))]
     repository = Repository(destination, storage_options)
-    return await SnapshotWriter(self, repository, roots, options, verify=verify).run(progress)
+    return await SnapshotWriter(self, repository, roots, options, verify=verify).run(progress, limit)
 
 
 async def restore(

@@ -36,6 +36,7 @@ from replica.metadata.backup.owners import (
     read_pinned_owners,
 )
 from replica.metadata.backup.repository import CatalogEntry, Repository, SavedFile, Snapshot
+from replica.metadata.backup.scrubbing import SCRUB_BYTES, Scrub, ScrubReport
 from replica.metadata.backup.trace_files import TraceFileSaver
 from replica.metadata.batching import map_concurrently
 from replica.metadata.model import LOGGED_MODEL_TYPE, RUN_TYPE, Artifact
@@ -68,6 +69,8 @@ class BackupReport(msgspec.Struct, kw_only=True):
     """The URIs outside the artifact root that artifacts only name. Their files are not in the backup."""
     problems: list[str] = []
     """Files that are missing, unreadable, damaged or another store's, and so not in the backup."""
+    scrub: ScrubReport = msgspec.field(default_factory=ScrubReport)
+    """What it has verified of the copies that it reuses."""
 
 
 class SavedFiles(NamedTuple):
@@ -115,10 +118,11 @@ class SnapshotWriter:
         self._gaps: list[Gap] = []
         self._empty_models: list[str] = []
 
-    async def run(self, progress: Progress | None) -> BackupReport:
+    async def run(self, progress: Progress | None, scrub_bytes: int = SCRUB_BYTES) -> BackupReport:
         """Write the snapshot."""
         metadata, report, repository = self._metadata, self._report, self._repository
-        await asyncio.to_thread(self._read_stamps)
+        scrub = Scrub(repository, scrub_bytes)
+        await asyncio.to_thread(scrub.begin, await asyncio.to_thread(self._read_last_snapshot))
         async with AsyncExitStack() as stack:
             try:
                 revision = await stack.enter_async_context(metadata.backend.files.pin(hold=True))
@@ -142,6 +146,7 @@ class SnapshotWriter:
             entries = await self._save_files(owners, progress)
         catalog = await self._save_catalog(entries)
         report.problems.sort()
+        report.scrub = await asyncio.to_thread(scrub.finish)
         snapshot = Snapshot(
             origin=origin,
             revision=revision,
@@ -192,15 +197,19 @@ class SnapshotWriter:
             digests.append(digest)
         return digests
 
-    def _read_stamps(self) -> None:
+    def _read_last_snapshot(self) -> set[str]:
+        """Learn the digests that it has for files whose store lacks them, and return all its blobs."""
         repository = self._repository
         if (names := repository.snapshots()) and not self._verify:
             with suppress(ContentError):
-                parts = repository.read_snapshot(names[-1]).catalog
-                for entry in repository.read_lines(parts, msgspec.json.Decoder(CatalogEntry)):
+                snapshot = repository.read_snapshot(names[-1])
+                blobs = {*snapshot.records, *snapshot.catalog}
+                for entry in repository.read_lines(snapshot.catalog, msgspec.json.Decoder(CatalogEntry)):
+                    blobs.update(file.digest for file in entry.files)
                     self._digests |= {file.stamp: file.digest for file in entry.files if file.stamp}
-                return
+                return blobs
             self._verify = True  # the last snapshot is damaged, and this one must not share its blobs unread
+        return set()
 
     async def _save_files(
         self, owners: list[Owner], progress: Progress | None, others: AsyncIterator[OwnerBatch] | None = None

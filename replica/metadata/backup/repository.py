@@ -3,6 +3,7 @@
 - ``blobs/XX/SHA256`` is a file, or a gzipped part of a stream of JSON lines. Streams are cut at lines that their
   content selects, so consecutive snapshots share most parts.
 - ``snapshots/NUMBER-TIME-ORIGIN.json`` is a `Snapshot`. It is written last, so an interrupted backup leaves only blobs.
+- ``scrub/`` has what `replica.metadata.backup.scrubbing` knows about the blobs.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ import msgspec
 
 from replica.atomic_files import flush_directory
 from replica.datasets.content.digests import ProgressMeter
-from replica.datasets.content.errors import Changed, ContentError, NoData
+from replica.datasets.content.errors import Changed, ContentError, NoData, Unavailable
 from replica.datasets.content.file_store import store_file, write_chunks, write_errors
 from replica.datasets.content.listing import list_files
 from replica.datasets.content.manifest import File
@@ -123,6 +124,12 @@ class Repository:
         self._index: dict[str, int] | None = None
         self.written: dict[str, int] = {}
         """The sizes of the blobs that this instance has added."""
+        self.suspects: set[str] = set()
+        """The blobs that `save` reads before it reuses them."""
+        self.verified: dict[str, int] = {}
+        """The sizes of the blobs that it has read, and found intact."""
+        self.damaged: set[str] = set()
+        """The blobs that it has found damaged or unreadable. It has replaced those that are in `written`."""
 
     def __fspath__(self) -> str:
         """Let it stand for its location, so that `Metadata.restore` accepts one with a ``base``."""
@@ -158,19 +165,52 @@ class Repository:
             else:
                 write_chunks(target.path, [content], fsync=False)
 
+    def read_file(self, name: str) -> bytes:
+        """Read a file of `write_file`."""
+        return _read(self._top.child(name))
+
+    def blob_sizes(self) -> dict[str, int]:
+        """Return the sizes of all blobs: as `index_blobs` has found them, or else now."""
+        if self._index is not None:
+            return self._index
+        return {_digest_of(name): file.size for name, file in self.directory("blobs").files().items()}
+
     def index_blobs(self) -> None:
         """List the blobs, so that `save` needs no request for one that is there. None may be removed afterwards."""
-        self._index = {_digest_of(name): file.size for name, file in self.directory("blobs").files().items()}
+        self._index = None
+        self._index = self.blob_sizes()
 
     def save(self, origin: Source, size: int, digest: str, *, verify: bool) -> None:
-        """Add a file, unless it is there. With ``verify``, an existing blob is read, and replaced if it is damaged."""
-        if digest in self.written:
+        """Add a file, unless it is there. A suspect, or with ``verify`` any blob, is read, and replaced if damaged."""
+        if digest in self.written or self._has_blob(size, digest, verify=verify or digest in self.suspects):
             return
+        try:
+            copy_file(origin, self._own_blob(digest), size, digest)
+        except (Changed, NoData) as error:
+            if digest not in self.damaged:
+                raise
+            raise type(error)(f"its copy in the backup is damaged, and cannot be replaced: {error}") from None
+        self.written[digest] = size
+
+    def _has_blob(self, size: int, digest: str, *, verify: bool) -> bool:
         blob = self._own_blob(digest)
-        is_listed = None if self._index is None or verify else self._index.get(digest) == size
-        if not (has_content(blob, size, digest if verify else "") if is_listed is None else is_listed):
-            copy_file(origin, blob, size, digest)
-            self.written[digest] = size
+        try:
+            found = blob.size() if self._index is None or verify else self._index.get(digest)
+            if found is None or digest in self.verified or (found == size and not verify):
+                return found == size
+            # Another size proves no damage: the store's record of it may be what is wrong.
+            is_intact = hash_file(blob) == digest
+        except NoData:
+            return False
+        except (ContentError, OSError) as error:
+            if not isinstance(error, Unavailable):  # an outage says nothing about this blob
+                self.damaged.add(digest)
+            raise
+        if is_intact:
+            self.verified[digest] = found
+        else:
+            self.damaged.add(digest)
+        return is_intact and found == size
 
     def save_lines(self, lines: Iterable[bytes], *, verify: bool) -> Iterator[str]:
         """Add a stream of lines, and yield the digests of its parts."""

@@ -116,8 +116,11 @@ class SnapshotRestorer:
             await importer.apply(traces, relocate=placement.relocate, revive=reviver.revive_versions)
             if not dry_run:
                 await hidden.write()
-            if snapshot.protects_versions is True and not await metadata.protect_versions(None):
-                placement.conflicts.append("versions are protected in the source, but not here; see `synod md protect`")
+            if snapshot.protects_versions is True and not await metadata.freeze_versions(None):
+                placement.conflicts.append(
+                    "versions are protected in the source, but not here; "
+                    "see `synod md freeze`, formerly `synod md protect on`"
+                )
             if snapshot.protected:
                 missing = set(snapshot.protected) - set((await metadata.protection()).rules)
                 placement.conflicts += [

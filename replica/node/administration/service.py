@@ -313,6 +313,17 @@ class AdminService(wire.AdminServicer):
         await asyncio.to_thread(self._disk.storage.directory.record_backup)
         return wire.RecordBackupReply()
 
+    async def RecordFindings(  # noqa: N802
+        self, request: wire.RecordFindingsRequest, context: Any
+    ) -> wire.RecordFindingsReply:
+        """Replace the warnings about what the last complete backup has found."""
+        self._engine.health.record_findings(
+            damaged_files=request.damaged_files,
+            rehearsal_failed=request.rehearsal_failed,
+            pin_mismatches=request.pin_mismatches,
+        )
+        return wire.RecordFindingsReply()
+
     async def Settings(self, request: wire.SettingsRequest, context: Any) -> wire.SettingsReply:  # noqa: N802
         """Return what a new member needs to know."""
         self._require_member()

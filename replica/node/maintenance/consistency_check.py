@@ -73,6 +73,10 @@ LOCAL_VERSION: Final = f"{FINGERPRINT_VERSION}/{__version__}"
 """Only replicas of the same release are compared: states may differ between releases in ways that no client sees."""
 
 
+OTHER_RELEASE: Final = "it runs another release"
+"""How the error of a member begins that is left out for that reason."""
+
+
 class CheckFailed(Exception):
     """The check could not be run."""
 
@@ -228,12 +232,12 @@ class ConsistencyChecker:
             try:
                 fingerprint = _fingerprints.decode(answer)
             except (msgspec.DecodeError, UnicodeDecodeError) as error:
-                answers[member] = f"it runs another release, whose fingerprints cannot be read: {error}"
+                answers[member] = f"{OTHER_RELEASE}, whose fingerprints cannot be read: {error}"
                 continue
             if fingerprint.version == LOCAL_VERSION:
                 answers[member] = fingerprint
             else:
-                answers[member] = f"it runs another release, whose fingerprints have version {fingerprint.version}"
+                answers[member] = f"{OTHER_RELEASE}, whose fingerprints have version {fingerprint.version}"
         return dict(sorted(answers.items()))
 
     async def _propose(self, payload: bytes) -> None:

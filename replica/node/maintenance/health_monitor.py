@@ -87,7 +87,9 @@ class HealthMonitor:
     def check(self) -> None:
         """Run all checks now."""
         engine, now = self._engine, time.monotonic()
-        problems = [*self._space_problems(), *self._certificate_problems()]
+        problems = [*self._space_problems(), *self._certificate_problems(), *engine.health.findings]
+        if engine.health.failed_comparison:
+            problems.append(Problem(Check.COMPARISON, engine.health.failed_comparison))
         if engine.access.tokens is not None and (unreadable := engine.access.tokens.problem):
             problems.append(
                 Problem(Check.TOKENS, f"the previous tokens stay valid, and a restart would fail: {unreadable}")

@@ -20,14 +20,14 @@ from replica.node.persistence.snapshots import Snapshotter
 from replica.storage.errors import CorruptStorage
 from replica.storage.state.scrub import ScrubCancelled, TruncationDetector
 
-from .consistency_check import CheckFailed, ConsistencyChecker
+from .consistency_check import OTHER_RELEASE, CheckFailed, ConsistencyChecker
 from .quarantine import Quarantine
 
 POLL_S: Final = 1.0
 """Interval between checks of the file sizes, and of whether a scrub or a comparison is due."""
 
 FIRST_COMPARISON_S: Final = 60.0
-"""Delay of the first consistency check after startup."""
+"""Delay of the first consistency check after startup, and of the next after one that has failed."""
 
 COMPARING_SHARE_MAX: Final = 0.01
 """Maximum fraction of the time spent on consistency checks."""
@@ -85,6 +85,8 @@ class IntegrityMonitor:
                 self._scrubbed_at = time.monotonic()
             if self._is_comparison_due():
                 await self._compare()
+            elif self._engine.health.failed_comparison and not self._checker.is_initiator:
+                self._engine.health.failed_comparison = ""  # the new initiator compares, and reports its own failures
             await asyncio.sleep(POLL_S)
 
     def _is_comparison_due(self) -> bool:
@@ -97,22 +99,36 @@ class IntegrityMonitor:
             or not self._checker.is_initiator
         ):
             return False
+        if engine.health.failed_comparison:
+            every = min(every, FIRST_COMPARISON_S)
         pause = max(every, self._checker.seconds / COMPARING_SHARE_MAX)
         return time.monotonic() - self._compared_at >= (pause if self._comparisons else min(every, FIRST_COMPARISON_S))
 
     async def _compare(self) -> None:
         engine = self._engine
         try:
-            result, _ = await self._checker.check()
+            result, answers = await self._checker.check()
         except CheckFailed as error:
-            engine.log.debug("replicas not compared", problem=str(error))
+            problem = str(error)
         except Exception as error:
             # A failed check must not stop the replica.
             engine.log.error("replicas not compared", exc_info=error)
+            problem = repr(error)
         else:
             engine.log.debug("replicas compared", position=result.position, differing=result.differing)
+            problem = "; ".join(
+                f"replica {member} was left out: {answer}"
+                for member, answer in answers.items()
+                if isinstance(answer, str) and not self._is_excused(member, answer)
+            )
+        engine.health.failed_comparison = problem and f"the periodic comparison of the replicas has failed: {problem}"
         self._comparisons += 1
         self._compared_at = time.monotonic()
+
+    def _is_excused(self, member: int, error: str) -> bool:
+        """Return True during a rolling upgrade, and for a member that is down, which has a warning of its own."""
+        peer = self._links.transport.peers().get(member)
+        return error.startswith(OTHER_RELEASE) or (peer is not None and not (peer.connected and peer.heard))
 
     def _is_scrub_due(self) -> bool:
         every = self._engine.config.integrity.scrub_every_s

@@ -27,6 +27,10 @@ class Check(StrEnum):
     SERVING = "serving"
     PEERS = "peers"
     LEADER_REGION = "leader_region"
+    COMPARISON = "comparison"
+    BACKUP_FILES = "backup_files"
+    REHEARSAL = "rehearsal"
+    PINS = "pins"
 
 
 class Problem(NamedTuple):
@@ -48,9 +52,28 @@ class HealthState:
         """The blocking ones first."""
         self.misplaced_leader = ""
         """Why this replica leads outside the preferred region, for the next check; empty if it does not."""
+        self.failed_comparison = ""
+        """Why this replica's last periodic comparison has failed, for the next check; empty if it has not."""
+        self.findings: tuple[Problem, ...] = ()
+        """What the last complete backup has reported, for the next check."""
         self._active: dict[tuple[Check, str], tuple[Problem, float]] = {}
         """The problems that were logged, and when each started."""
         self._lock = threading.Lock()
+
+    def record_findings(self, *, damaged_files: int, rehearsal_failed: bool, pin_mismatches: int) -> None:
+        """Replace the `findings`."""
+        found = []
+        if damaged_files:
+            message = f"the backup has {damaged_files} damaged files that it cannot replace; its log names them"
+            found.append(Problem(Check.BACKUP_FILES, message))
+        if rehearsal_failed:
+            found.append(Problem(Check.REHEARSAL, "the last `synod restore --rehearse` has failed"))
+        if pin_mismatches:
+            message = (
+                f"{pin_mismatches} protected aliases or stages differ from their pins; the backup's log names them"
+            )
+            found.append(Problem(Check.PINS, message))
+        self.findings = tuple(found)
 
     def why_not_ready(self, *, ignoring: Iterable[Check] = ()) -> str:
         """Return the messages of the blocking problems; empty if the replica is ready."""

@@ -312,6 +312,20 @@ class RecordBackupReply(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
 
+class RecordFindingsRequest(_message.Message):
+    __slots__ = ("damaged_files", "rehearsal_failed", "pin_mismatches")
+    DAMAGED_FILES_FIELD_NUMBER: _ClassVar[int]
+    REHEARSAL_FAILED_FIELD_NUMBER: _ClassVar[int]
+    PIN_MISMATCHES_FIELD_NUMBER: _ClassVar[int]
+    damaged_files: int
+    rehearsal_failed: bool
+    pin_mismatches: int
+    def __init__(self, damaged_files: _Optional[int] = ..., rehearsal_failed: bool = ..., pin_mismatches: _Optional[int] = ...) -> None: ...
+
+class RecordFindingsReply(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
 class SettingsRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...

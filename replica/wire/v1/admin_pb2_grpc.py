@@ -59,6 +59,11 @@ class AdminStub(object):
                 request_serializer=replica_dot_wire_dot_v1_dot_admin__pb2.RecordBackupRequest.SerializeToString,
                 response_deserializer=replica_dot_wire_dot_v1_dot_admin__pb2.RecordBackupReply.FromString,
                 )
+        self.RecordFindings = channel.unary_unary(
+                '/synod.v1.Admin/RecordFindings',
+                request_serializer=replica_dot_wire_dot_v1_dot_admin__pb2.RecordFindingsRequest.SerializeToString,
+                response_deserializer=replica_dot_wire_dot_v1_dot_admin__pb2.RecordFindingsReply.FromString,
+                )
         self.Settings = channel.unary_unary(
                 '/synod.v1.Admin/Settings',
                 request_serializer=replica_dot_wire_dot_v1_dot_admin__pb2.SettingsRequest.SerializeToString,
@@ -171,6 +176,13 @@ class AdminServicer(object):
 
     def RecordBackup(self, request, context):
         """Note that a backup was stored just now, for the metric synod_backup_timestamp_seconds.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RecordFindings(self, request, context):
+        """Note what a complete backup has found. The replica reports that as warnings, until the next call or a restart.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -294,6 +306,11 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.RecordBackup,
                     request_deserializer=replica_dot_wire_dot_v1_dot_admin__pb2.RecordBackupRequest.FromString,
                     response_serializer=replica_dot_wire_dot_v1_dot_admin__pb2.RecordBackupReply.SerializeToString,
+            ),
+            'RecordFindings': grpc.unary_unary_rpc_method_handler(
+                    servicer.RecordFindings,
+                    request_deserializer=replica_dot_wire_dot_v1_dot_admin__pb2.RecordFindingsRequest.FromString,
+                    response_serializer=replica_dot_wire_dot_v1_dot_admin__pb2.RecordFindingsReply.SerializeToString,
             ),
             'Settings': grpc.unary_unary_rpc_method_handler(
                     servicer.Settings,
@@ -505,6 +522,23 @@ class Admin(object):
         return grpc.experimental.unary_unary(request, target, '/synod.v1.Admin/RecordBackup',
             replica_dot_wire_dot_v1_dot_admin__pb2.RecordBackupRequest.SerializeToString,
             replica_dot_wire_dot_v1_dot_admin__pb2.RecordBackupReply.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def RecordFindings(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/synod.v1.Admin/RecordFindings',
+            replica_dot_wire_dot_v1_dot_admin__pb2.RecordFindingsRequest.SerializeToString,
+            replica_dot_wire_dot_v1_dot_admin__pb2.RecordFindingsReply.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

@@ -72,6 +72,12 @@ class AdminStub:
     ]
     """Note that a backup was stored just now, for the metric synod_backup_timestamp_seconds."""
 
+    RecordFindings: grpc.UnaryUnaryMultiCallable[
+        replica.wire.v1.admin_pb2.RecordFindingsRequest,
+        replica.wire.v1.admin_pb2.RecordFindingsReply,
+    ]
+    """Note what a complete backup has found. The replica reports that as warnings, until the next call or a restart."""
+
     Settings: grpc.UnaryUnaryMultiCallable[
         replica.wire.v1.admin_pb2.SettingsRequest,
         replica.wire.v1.admin_pb2.SettingsReply,
@@ -187,6 +193,12 @@ class AdminAsyncStub:
         replica.wire.v1.admin_pb2.RecordBackupReply,
     ]
     """Note that a backup was stored just now, for the metric synod_backup_timestamp_seconds."""
+
+    RecordFindings: grpc.aio.UnaryUnaryMultiCallable[
+        replica.wire.v1.admin_pb2.RecordFindingsRequest,
+        replica.wire.v1.admin_pb2.RecordFindingsReply,
+    ]
+    """Note what a complete backup has found. The replica reports that as warnings, until the next call or a restart."""
 
     Settings: grpc.aio.UnaryUnaryMultiCallable[
         replica.wire.v1.admin_pb2.SettingsRequest,
@@ -321,6 +333,14 @@ class AdminServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[replica.wire.v1.admin_pb2.RecordBackupReply, collections.abc.Awaitable[replica.wire.v1.admin_pb2.RecordBackupReply]]:
         """Note that a backup was stored just now, for the metric synod_backup_timestamp_seconds."""
+
+    @abc.abstractmethod
+    def RecordFindings(
+        self,
+        request: replica.wire.v1.admin_pb2.RecordFindingsRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[replica.wire.v1.admin_pb2.RecordFindingsReply, collections.abc.Awaitable[replica.wire.v1.admin_pb2.RecordFindingsReply]]:
+        """Note what a complete backup has found. The replica reports that as warnings, until the next call or a restart."""
 
     @abc.abstractmethod
     def Settings(

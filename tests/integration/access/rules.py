@@ -97,6 +97,7 @@ SERVICES = {
         f"Admin/{name}": ADMIN
         for name in ("Drain", "HoldFeatureLevel", "InjectFaults", "RecordBackup", "Settings", "SetRetention")
     },
+    "Admin/RecordFindings": ADMIN,
     "Admin/LoginOidc": OPEN,
     "Admin/Backup": ROOT,
     "Admin/SetArtifactRoot": ROOT,

@@ -12,7 +12,10 @@ from replica.kv.fingerprints import Fingerprint
 from replica.kv.layout import HISTORY, prefix_of
 from replica.node.availability import Condition
 from replica.node.errors import DataDamaged
+from replica.node.maintenance.consistency_check import CheckFailed, ConsistencyChecker
 from replica.node.replica import Replica
+from replica.node.telemetry.health_state import Check
+from replica.transport import Unanswered
 from replica.wire import typed as wire
 from tests.support.nodes import Nodes, admin, attach, eventually, nodes, state_of
 
@@ -114,6 +117,26 @@ async def test_the_check_runs_periodically(tmp_path, protocol, monkeypatch):
         [diverged, _] = await cluster.followers()
         tamper(diverged, b"key7", b"value-7")
         await eventually(lambda: Condition.DAMAGED in diverged.engine.availability, "the divergence is detected")
+
+
+@pytest.mark.parametrize("failure", ["no decision", "no fingerprint"])
+async def test_a_periodic_check_that_fails_is_a_warning_until_one_succeeds(tmp_path, monkeypatch, failure):
+    def warnings():
+        problems = (each for node in cluster.running.values() for each in node.engine.health.problems)
+        return [each.message for each in problems if each.check is Check.COMPARISON and not each.blocking]
+
+    async def fail(*_):
+        raise CheckFailed(failure) if failure == "no decision" else Unanswered(failure)
+
+    monkeypatch.setattr("replica.node.maintenance.integrity.COMPARING_SHARE_MAX", 1.0)
+    monkeypatch.setattr("replica.node.maintenance.integrity.POLL_S", 0.02)
+    async with nodes(tmp_path, integrity__compare_every_s=0.2) as cluster:
+        with monkeypatch.context() as patch:
+            patch.setattr(ConsistencyChecker, "_propose" if failure == "no decision" else "_collect", fail)
+            await cluster.start()
+            await cluster.ready()
+            await eventually(lambda: any(failure in each for each in warnings()), "a replica warns")
+        await eventually(lambda: not warnings(), "the warning ends")
 
 
 async def test_a_stopped_replica_is_listed_without_a_digest(tmp_path):

@@ -89,6 +89,36 @@ tests:
             exp_annotations:
               summary: No backup has completed for hours, or ever.
               description: See the log of synod-backup.service or of the CronJob synod-backup.
+  - interval: 1m # a backup reports its findings after 10 minutes, and one replica fails to compare twice
+    input_series:
+      - { series: 'synod_health{job="synod", instance="1", check="backup_files"}', values: 0x9 1x30 }
+      - { series: 'synod_health{job="synod", instance="1", check="rehearsal"}', values: 0x9 1x30 }
+      - { series: 'synod_health{job="synod", instance="1", check="pins"}', values: 0x9 1x30 }
+      - { series: 'synod_health{job="synod", instance="1", check="comparison"}', values: 1x4 0x4 1x30 }
+    alert_rule_test:
+      - { eval_time: 9m, alertname: SynodBackupDamaged, exp_alerts: [] }
+      - { eval_time: 9m, alertname: SynodRehearsalFailed, exp_alerts: [] }
+      - { eval_time: 9m, alertname: SynodAliasDiffersFromPin, exp_alerts: [] }
+      - { eval_time: 20m, alertname: SynodComparisonFailed, exp_alerts: [] }
+    promql_expr_test:
+      - eval_time: 30m
+        expr: count(ALERTS{alertstate="firing", alertname=~"Synod(BackupDamaged|RehearsalFailed|AliasDiffersFromPin|ComparisonFailed)"})
+        exp_samples: [{ labels: "{}", value: 4 }]
+  - interval: 1m # a rehearsal that cannot write runs from minute 10 to 30 and fails; another succeeds at minute 50
+    input_series:
+      - { series: 'kube_cronjob_status_last_schedule_time{cronjob="synod-rehearsal"}', values: 1x9 600x60 }
+      - { series: 'kube_cronjob_status_last_successful_time{cronjob="synod-rehearsal"}', values: 2x49 3000x20 }
+      - { series: 'kube_cronjob_status_active{cronjob="synod-rehearsal"}', values: 0x9 1x19 0x40 }
+    alert_rule_test:
+      - { eval_time: 29m, alertname: SynodRehearsalFailed, exp_alerts: [] }
+      - eval_time: 40m
+        alertname: SynodRehearsalFailed
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: The last rehearsal of a restore has failed.
+              description: Its log names the remedy. Apply that, and rehearse again.
+      - { eval_time: 55m, alertname: SynodRehearsalFailed, exp_alerts: [] }
   # Two consoles, which die one after the other. Before that, a tenth of one's requests fail.
   - interval: 1m
     input_series:
