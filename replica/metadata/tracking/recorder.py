@@ -41,6 +41,7 @@ from replica.metadata.tracking.artifacts.files import (
     UnusableSource,
     UploadFailed,
     as_path,
+    is_long_upload,
     store_files,
     validate_artifact_name,
 )
@@ -483,7 +484,9 @@ class Recorder:
     def _store(self, record: LoggedFile, path: Path) -> bool:
         """Upload a file now, or else leave a copy in the spool. Returns True if it was uploaded."""
         queue, failure, background = self.files, None, False
-        record = self._with_revision(record)
+        # A small model is ordered by its commit, like any short request, which saves a consensus round.
+        if record.aliases and (queue.has_series(record) or is_long_upload(path)):
+            record = self._with_revision(record)
         # Versions are numbered in the order in which they were logged.
         if queue.has_series(record) and not queue.outage:
             queue.wait()
@@ -502,6 +505,7 @@ class Recorder:
                 if not self.ended:
                     self.log.append(record)
                     return True
+        record = self._with_revision(record)
         if self.ended or (waiting := queue.add(record, path, background=background, failure=failure)) is None:
             self._leave_for_sync(record, path)
             return False

@@ -18,6 +18,7 @@ from replica.metadata import AsyncMetadata, NotFound, Superseded, WrongState
 from replica.metadata.assets import pinned_files
 from replica.metadata.assets.models import ModelStore
 from replica.metadata.assets.request_order import RequestOrder
+from replica.metadata.tracking.artifacts.files import LONG_UPLOAD_BYTES
 from replica.teams import protected_keys
 from tests.integration.access.protected_team import GOOD, OTHER
 from tests.integration.console.support import served
@@ -140,12 +141,12 @@ def test_a_run_neither_undoes_a_later_promotion_nor_supersedes_it(protected, cop
     assert copies.begun == {0: 2, 2: 1}  # the copy that the first run made has served its version
 
 
-def test_a_short_upload_does_not_undo_a_later_move_of_an_unprotected_alias(protected, monkeypatch):
+def test_an_upload_does_not_undo_a_later_move_of_an_unprotected_alias(protected, monkeypatch):
     from replica.datasets.content import console_upload
 
     md, original = protected.maintainer.md, console_upload.ConsoleUpload.run
     monkeypatch.setattr(console_upload.ConsoleUpload, "run", lambda self: (original(self), md.alias("net@next", 1))[0])
-    assert protected.writer.log(OTHER, aliases="next").name == "net@3"
+    assert protected.writer.log({"weights": bytes(LONG_UPLOAD_BYTES)}, aliases="next").name == "net@3"
     assert md.resolve("net@next").name == "net@1"
 
 

@@ -6,6 +6,7 @@ import os
 import tempfile
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
+from itertools import islice
 from pathlib import Path
 from typing import Any, Final
 
@@ -25,6 +26,10 @@ from replica.metadata.tracking.spooling.records import LoggedFile
 
 MANIFEST_BYTES_MAX: Final = 16 << 10
 """A larger manifest is stored with the files, which keeps lists of artifacts fast to read."""
+
+LONG_UPLOAD_BYTES: Final = 1 << 20
+LONG_UPLOAD_FILES: Final = 16
+"""From either on, an upload takes much longer than a consensus round."""
 
 
 class UploadFailed(Exception):
@@ -50,6 +55,16 @@ def validate_artifact_name(name: object) -> str:
     except ContentError as error:
         raise InvalidValue(str(error)) from None
     return found
+
+
+def is_long_upload(path: Path) -> bool:
+    """Return True if a file or a directory has `LONG_UPLOAD_BYTES` or `LONG_UPLOAD_FILES`."""
+    try:
+        entries = list(islice(path.rglob("*"), LONG_UPLOAD_FILES)) if path.is_dir() else [path]
+        files = [entry for entry in entries if entry.is_file()]
+        return len(entries) == LONG_UPLOAD_FILES or sum(file.stat().st_size for file in files) >= LONG_UPLOAD_BYTES
+    except OSError:  # the upload reports it
+        return False
 
 
 def store_files(

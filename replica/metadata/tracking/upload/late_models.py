@@ -71,11 +71,13 @@ class OutputRegistrar:
             record = replace(record, checkpoint=replace(record.checkpoint, metrics=metrics))
         fields |= await self._read_fields(backend, txn, header, record)
         own, seen = self._own_change(header, record)
+        if txn.arrival.revision and not own.requested_at:  # it has waited for its pinned copy
+            seen = txn.arrival.revision - 1
+            own = own._replace(requested_at=seen)
         is_late = self._replay or now_ms() - record.time_ms > LATE_MS
         changed, newer = set[str](), None
-        # However short its upload or its pinned copy was, a model must not undo a promotion that was made meanwhile.
-        has_waited = bool(own.requested_at or txn.arrival.revision)
-        if record.model and (record.time_ms or aside) and (is_late or has_waited):
+        # However short its wait was, a model must not undo a promotion that was made meanwhile.
+        if record.model and (record.time_ms or aside) and (is_late or own.requested_at):
             changed, newest = await _read_later_changes(backend, txn, record, own, seen)
             newer = newest if is_late else None
         is_released = latest in changed
