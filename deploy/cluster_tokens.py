@@ -8,7 +8,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from replica.cli import encoding
-from replica.cli.auth import read_details
+from replica.cli.roster import Roster, read_details
 from replica.client import Auth, AuthChangeFailed, InvalidArgument
 from replica.kv.auth.records import Token
 from replica.kv.operations import AuthFailure
@@ -73,14 +73,18 @@ def import_tokens(cluster: Auth, tokens: Iterable[Token]) -> Iterator[dict[str, 
 
 def list_tokens(cluster: Auth) -> list[dict[str, Any]]:
     """Describe the cluster's tokens, and those that only the answering replica's file has."""
-    records = cluster.describe()
+    roster = Roster(cluster)
+    records, roles = roster.records, roster.details.token_roles
     imported, revoked = {token.digest for token in records.tokens}, set(records.revoked)
-    roles = read_details(cluster).token_roles
-    return [describe_token(token, "cluster", roles.get(token.digest, ())) for token in records.tokens] + [
+    rows = [describe_token(token, "cluster", roles.get(token.digest, ())) for token in records.tokens] + [
         describe_token(token, "file, revoked" if token.digest in revoked else "file")
         for token in cluster.file_tokens()
         if token.digest not in imported
     ]
+    for row in rows:
+        if (state := roster.state_of(row.get("user", ""))) != "active":
+            row.setdefault("state", state)
+    return rows
 
 
 def describe_token(token: Token, source: str, roles: tuple[str, ...] = ()) -> dict[str, Any]:

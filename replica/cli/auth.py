@@ -20,7 +20,7 @@ from replica.output import json_text, printable
 if TYPE_CHECKING:
     from replica.client import Auth
     from replica.kv.auth.records import Access
-    from replica.kv.operations import AuthDetails, AuthStatus
+    from replica.kv.operations import AuthStatus
 
 Report = tuple[Any, Iterable[str]]
 """A command's output, as JSON and as lines."""
@@ -52,17 +52,6 @@ def print_report(report: Report, *, as_json: bool) -> None:
 
 def _report(status: AuthStatus, line: str) -> Report:
     return {"enabled": status.enabled, "auth_revision": status.auth_revision}, [line]
-
-
-def read_details(cluster: Auth) -> AuthDetails:
-    """Return `Auth.describe_details`, which has nothing to report below feature level 5."""
-    from replica.client import Unsupported
-    from replica.kv.operations import AuthDetails
-
-    try:
-        return cluster.describe_details()
-    except Unsupported:
-        return AuthDetails(0)
 
 
 def _read_password(
@@ -113,8 +102,16 @@ def set_password(cluster: Auth, name: str, **source: Any) -> Report:
 @auth_command(user, "delete")
 @click.argument("name")
 def delete_user(cluster: Auth, name: str) -> Report:
-    """Remove a user, and revoke its tokens."""
-    return _report(cluster.delete_user(name), f"user {name} deleted")
+    """Remove a user, and revoke its tokens. To keep out a person of single sign-on, use `block`."""
+    from replica.cli.roster import Roster, warn
+
+    roster = Roster(cluster)
+    for namesake in roster.namesakes_of(name):  # first, because there may be no user of exactly this name
+        roster.warn_of_namesake(namesake, "is not deleted")
+    status = cluster.delete_user(name)
+    if name in roster.external_users and roster.state_of(name) != "blocked":
+        warn(f"{name} can sign in again while the provider allows it: `synod user block` prevents that")
+    return _report(status, f"user {name} deleted")
 
 
 @auth_command(user, "grant-role")
@@ -129,25 +126,109 @@ def grant_role(cluster: Auth, name: str, role: str) -> Report:
 @click.argument("name")
 @click.argument("role")
 def revoke_role(cluster: Auth, name: str, role: str) -> Report:
-    """Take a role from a user."""
-    return _report(cluster.revoke_role(name, role), f"role {role} revoked from {name}")
+    """Take a role from a user. No single sign-on gives it back before `restore-role`."""
+    from replica.cli.roster import read_details, warn
+    from replica.kv.features import LEVEL_6
+
+    is_external = any(each.name == name for each in read_details(cluster).external_users)
+    is_undone = is_external and cluster.whoami().feature_level < LEVEL_6
+    status = cluster.revoke_role(name, role)
+    if is_undone:
+        warn(f"below feature level 6, the groups of {name} give the role back at the next sign-in")
+    return _report(status, f"role {role} revoked from {name}")
 
 
 @auth_command(user, "list")
 def list_users(cluster: Auth) -> Report:
-    """List the users with their roles."""
-    facts, lines = [], []
-    external_users = {each.name: each for each in read_details(cluster).external_users}
-    for record in cluster.describe().users:
+    """List the users with their roles, and mark those who are expired, suspended or blocked."""
+    from replica.cli.roster import Roster, warn
+
+    facts, lines, roster = [], [], Roster(cluster)
+    for record in roster.records.users:
         has_password = record.password_revision > 0
         facts.append({"name": record.name, "roles": record.roles, "has_password": has_password})
         note = "" if has_password else " (no password)"
-        if (external := external_users.get(record.name)) is not None:
+        if (external := roster.external_users.get(record.name)) is not None:
             expires = datetime.fromtimestamp(external.expires_at, UTC).isoformat(timespec="seconds")
+            address = roster.people[record.name].address if record.name in roster.people else ""
             facts[-1] |= {"issuer": external.issuer, "subject": external.subject, "expires": expires}
+            facts[-1] |= {"address": address, "state": roster.state_of(record.name)}
             note = f" (until {expires}; {external.subject} at {external.issuer})"
-        lines.append(f"{record.name}: {', '.join(record.roles) or 'no roles'}{note}")
+        if roster.is_misnamed(record.name):
+            warn(f"{record.name} is a local user, which no provider and no block controls: delete it if it is unused")
+        lines.append(f"{roster.mark(record.name)}: {', '.join(record.roles) or 'no roles'}{note}")
     return facts, lines
+
+
+@auth_command(user, "block")
+@click.argument("person")
+def block(cluster: Auth, person: str) -> Report:
+    """End the tokens and sessions of a person of single sign-on, and refuse further sign-ins.
+
+    PERSON is a user's name or an e-mail address. Every user with the same verified address is blocked too.
+    """
+    from replica.cli.roster import Roster, describe_person, describe_restriction, warn
+
+    cluster.block(person)
+    roster = Roster(cluster)
+    found = roster.find(person)
+    if not any(each.person.subject for each in found):
+        warn(f"no user has the address {found[0].person.address}, so no token has ended: see `synod user list`")
+    if not any(each.person.address for each in found):
+        warn(f"{person} has no verified address, so the block does not cover another account at the provider")
+    for name in (person, *roster.namesakes_of(person)):
+        if roster.state_of(name) != "blocked" and any(name == each.name for each in roster.records.users):
+            roster.warn_of_namesake(name, "is not blocked")
+    return list(map(describe_restriction, found)), [f"blocked {describe_person(each.person)}" for each in found]
+
+
+@auth_command(user, "unblock")
+@click.argument("person")
+def unblock(cluster: Auth, person: str) -> Report:
+    """Let a blocked person sign in again. The earlier tokens stay revoked."""
+    from replica.cli.roster import Roster, describe_person, describe_restriction, warn
+    from replica.client import AuthChangeFailed
+    from replica.kv.operations import AuthFailure
+
+    blocked = [each.person for each in Roster(cluster).find(person) if each.blocked]
+    if not blocked:
+        raise AuthChangeFailed(f"'{person}' is not blocked: see `synod user restrictions`", AuthFailure.USER_UNKNOWN)
+    cluster.unblock(person)
+    found = Roster(cluster).find(person)
+    if remaining := [each.person for each in found if each.blocked]:
+        warn(f"another block applies to {remaining[0].name}: see `synod user restrictions`")
+    lifted = [each for each in blocked if each not in remaining]
+    return list(map(describe_restriction, found)), [f"unblocked {describe_person(each)}" for each in lifted]
+
+
+@auth_command(user, "restore-role")
+@click.argument("person")
+@click.argument("role")
+def restore_role(cluster: Auth, person: str, role: str) -> Report:
+    """Lift the revocation of a role from a person of single sign-on, whose groups then decide again."""
+    from replica.cli.roster import Roster
+    from replica.client import AuthChangeFailed
+    from replica.kv.operations import AuthFailure
+
+    if not any(role in each.removed_roles for each in Roster(cluster).find(person)):
+        problem = f"the role '{role}' was not revoked from '{person}': see `synod user restrictions`"
+        raise AuthChangeFailed(problem, AuthFailure.ROLE_NOT_GRANTED)
+    line = f"{person} gets the role {role} at the next sign-in, if the groups give it"
+    return _report(cluster.restore_roles(person, [role]), line)
+
+
+@auth_command(user, "restrictions")
+def list_restrictions(cluster: Auth) -> Report:
+    """List the blocks and the removed roles of single sign-on, also those of deleted users."""
+    from replica.cli.roster import Roster, describe_person, describe_restriction
+
+    restrictions, lines = Roster(cluster).restrictions, []
+    for each in restrictions:
+        effects = ["blocked"] if each.blocked else []
+        if each.removed_roles:
+            effects.append(f"without {', '.join(each.removed_roles)}")
+        lines.append(f"{describe_person(each.person)}: {'; '.join(effects)}")
+    return list(map(describe_restriction, restrictions)), lines
 
 
 # ---------------------------------------------------------------------------------------------------------------- roles
@@ -197,6 +278,8 @@ def revoke_permission(cluster: Auth, name: str, **keys: Any) -> Report:
 @auth_command(role, "list")
 def list_roles(cluster: Auth) -> Report:
     """List the roles with their permissions."""
+    from replica.cli.roster import read_details
+
     facts, lines = [], []
     explicit = read_details(cluster).explicit_roles
     for record in cluster.describe().roles:
@@ -276,6 +359,8 @@ def status(cluster: Auth) -> Report:
 @click.argument("setting", type=click.Choice(["on", "off"]), required=False)
 def strict_leases(cluster: Auth, setting: str | None) -> Report:
     """Show or set whether renewing and listing leases need rights to their keys."""
+    from replica.cli.roster import read_details
+
     if setting is not None:
         cluster.set_strict_leases(setting == "on")
     strict = read_details(cluster).strict_leases

@@ -64,6 +64,9 @@ PORT: Final = 8400
               metavar="ID", help="The console's client ID at the provider.")  # fmt: skip
 @click.option("--oidc-client-secret-file", envvar="SYNOD_OIDC_CLIENT_SECRET_FILE", default="", show_envvar=True,
               metavar="FILE", help="Its client secret; or set SYNOD_OIDC_CLIENT_SECRET.")  # fmt: skip
+@click.option("--oidc-client-auth", envvar="SYNOD_OIDC_CLIENT_AUTH", default="auto", show_envvar=True,
+              type=click.Choice(["auto", "client_secret_basic", "client_secret_post"]), show_default=True,
+              metavar="METHOD", help="Send it by client_secret_basic or client_secret_post.")  # fmt: skip
 @click.option("--oidc-ca-file", envvar="SYNOD_OIDC_CA_FILE", default="", show_envvar=True,
               metavar="FILE", help="The provider's private CA (PEM).")  # fmt: skip
 @click.option("--oidc-scopes", envvar="SYNOD_OIDC_SCOPES", default="openid profile email", show_envvar=True,
@@ -102,6 +105,7 @@ def console(
     oidc_issuer: str,
     oidc_client_id: str,
     oidc_client_secret_file: str,
+    oidc_client_auth: str,
     oidc_ca_file: str,
     oidc_scopes: str,
     metrics_listen: str,
@@ -157,6 +161,7 @@ def console(
         oidc_issuer=oidc_issuer,
         oidc_client_id=oidc_client_id,
         oidc_client_secret_file=oidc_client_secret_file,
+        oidc_client_auth=oidc_client_auth,
         oidc_ca_file=oidc_ca_file,
         oidc_scopes=oidc_scopes,
         oidc_client_secret=os.environ.get("SYNOD_OIDC_CLIENT_SECRET", ""),

@@ -111,4 +111,6 @@ def describe_token(token: Token, *, with_role: bool = False, roles: tuple[str, .
     if token.expires_at is not None:
         shown_at = min(max(0, token.expires_at), dt.datetime(dt.MAXYEAR, 12, 31, tzinfo=dt.UTC).timestamp())
         facts["expires"] = dt.datetime.fromtimestamp(shown_at, dt.UTC).isoformat(timespec="seconds")
+        if token.expires_at <= dt.datetime.now(dt.UTC).timestamp():
+            facts["state"] = "expired"
     return facts

@@ -35,6 +35,7 @@ CLI_VARIABLES: Final = frozenset(
         "SYNOD_LOCK_TOKEN",
         "SYNOD_OFFLINE",
         "SYNOD_OIDC_CA_FILE",
+        "SYNOD_OIDC_CLIENT_AUTH",
         "SYNOD_OIDC_CLIENT_ID",
         "SYNOD_OIDC_CLIENT_SECRET",
         "SYNOD_OIDC_CLIENT_SECRET_FILE",

@@ -29,6 +29,7 @@ from replica.teams import (
 )
 
 if TYPE_CHECKING:
+    from replica.cli.roster import Roster
     from replica.client import AsyncStore, Auth
     from replica.kv.artifact_roots import RootRecord
     from replica.kv.auth.records import AuthRecords
@@ -187,6 +188,7 @@ def add_member(
     facts: list[dict[str, Any]] = []
     with exit_on_error(as_json=as_json), open_store(**connection) as store:
         records = _require_team(store.auth, name)
+        _require_local_users(store.auth, name, users)
         held, others = {user.name: user.roles for user in records.users}, _roles_of(records, name).difference(roles)
         if maintainer:
             _add_maintainer_role(store.auth, name)
@@ -206,6 +208,26 @@ def add_member(
                 print_report((facts, map(_describe_member, facts)), as_json=as_json)
 
 
+def _require_local_users(cluster: Auth, name: str, users: tuple[str, ...]) -> None:
+    """Refuse the names of single sign-on before any user is added. A local user that has one already may stay."""
+    from replica.cli.roster import Roster, warn
+    from replica.client import AuthChangeFailed
+    from replica.kv.auth.records import EXTERNAL_PREFIX
+    from replica.kv.operations import AuthFailure
+
+    if not (named := [user for user in users if user.startswith(EXTERNAL_PREFIX)]):
+        return
+    roster = Roster(cluster)
+    for user in named:
+        if user in roster.external_users or not any(user == each.name for each in roster.records.users):
+            problem = (
+                f"'{user}' is a name of single sign-on, whose users get their teams from their groups: add the person "
+                f"to a group at the identity provider, or lift a removal with `synod team restore-member {name}`"
+            )
+            raise AuthChangeFailed(problem, AuthFailure.EXTERNAL_USER)
+        warn(f"{user} is a local user, so this does not affect the person who signs in with that name")
+
+
 def _describe_member(member: dict[str, Any]) -> str:
     password = f", password {member['password']}" if member["password"] else ""
     return f"{member['user']}: {member['role'] or 'not added'}{password}"
@@ -215,18 +237,67 @@ def _describe_member(member: dict[str, Any]) -> str:
 @click.argument("name")
 @click.argument("users", nargs=-1, required=True, metavar="USER...")
 def remove_member(cluster: Auth, name: str, users: tuple[str, ...]) -> Report:
-    """Take a team's roles from users, and so from their tokens. The users remain."""
+    """Take a team's roles from users, and so from their tokens. The users remain.
+
+    A person of single sign-on stays out, whatever the groups say, until `restore-member`.
+    """
+    from replica.cli.roster import Roster
     from replica.client import AuthChangeFailed
     from replica.kv.operations import AuthFailure
 
-    records = _require_team(cluster, name)
-    held = {user.name: _roles_of(records, name).intersection(user.roles) for user in records.users}
-    if strangers := [user for user in users if not held.get(user)]:
+    records, external = _require_team(cluster, name), Roster(cluster).external_users
+    roles = _roles_of(records, name)
+    held = {user.name: roles.intersection(user.roles) for user in records.users}
+    if strangers := [user for user in users if not (held.get(user) or user in external)]:
         raise AuthChangeFailed(f"'{strangers[0]}' is no member of the team '{name}'", AuthFailure.ROLE_NOT_GRANTED)
+    if not any(role.name == maintainer_role(name) for role in records.roles):
+        roles.add(maintainer_role(name))  # a team of release 0.5.0 gets it later
+    lines = []
     for user in dict.fromkeys(users):
+        if user in external and _remove_for_good(cluster, user, roles):
+            lines.append(f"{user} removed from {name}, whatever the groups say, until `synod team restore-member`")
+            continue
         for role in sorted(held[user]):
             cluster.revoke_role(user, role)
-    return {"team": name, "removed": users}, [f"{user} removed from {name}" for user in users]
+        lines.append(f"{user} removed from {name}")
+    roster = Roster(cluster)
+    remaining = {user.name for user in roster.records.users if roles.intersection(user.roles)}
+    for namesake in sorted(remaining.intersection(each for user in users for each in roster.namesakes_of(user))):
+        roster.warn_of_namesake(namesake, f"is still a member of {name}")
+    return {"team": name, "removed": users}, lines
+
+
+def _remove_for_good(cluster: Auth, user: str, roles: set[str]) -> bool:
+    """Keep roles from a user of single sign-on. Warn and return False if the cluster cannot do that yet."""
+    from replica.cli.roster import warn
+    from replica.client import Unsupported
+
+    try:
+        cluster.remove_roles(user, sorted(roles))
+    except Unsupported:
+        warn(f"below feature level 6, the groups of {user} undo this at the next sign-in: change them at the provider")
+        return False
+    return True
+
+
+@auth_command(team, "restore-member")
+@click.argument("name")
+@click.argument("users", nargs=-1, required=True, metavar="USER...")
+def restore_member(cluster: Auth, name: str, users: tuple[str, ...]) -> Report:
+    """Lift the removal of people of single sign-on from a team, so that their groups decide again."""
+    from replica.cli.roster import Roster
+    from replica.client import AuthChangeFailed
+    from replica.kv.operations import AuthFailure
+
+    roster, roles = Roster(cluster), {*team_roles(name), maintainer_role(name)}
+    for user in users:
+        if not any(roles.intersection(each.removed_roles) for each in roster.find(user)):
+            problem = f"'{user}' was not removed from the team '{name}': see `synod user restrictions`"
+            raise AuthChangeFailed(problem, AuthFailure.ROLE_NOT_GRANTED)
+    for user in dict.fromkeys(users):
+        cluster.restore_roles(user, sorted(roles))
+    lines = [f"{user} rejoins {name} at the next sign-in, if the groups say so" for user in users]
+    return {"team": name, "restored": users}, lines
 
 
 def _require_team(cluster: Auth, name: str) -> AuthRecords:
@@ -242,18 +313,35 @@ def _require_team(cluster: Auth, name: str) -> AuthRecords:
 @team.command("list", epilog=EXIT_STATUS_HELP)
 @connection_options
 def list_teams(as_json: bool, **connection: Any) -> None:
-    """List your teams; for an administrator, all of them with their members."""
-    facts, lines = [], []
+    """List your teams; for an administrator, all of them with their members.
+
+    Members who are expired or suspended are marked. Blocked people are members of no team.
+    """
+    from replica.cli.roster import Roster
+
+    facts: list[dict[str, Any]] = []
+    lines = []
     with exit_on_error(as_json=as_json), open_store(**connection) as store:
         rights = store.auth.whoami().rights
-        users = store.auth.describe().users if rights.admin and rights.writable.covers(b"", b"") else None
+        roster = Roster(store.auth) if rights.admin and rights.writable.covers(b"", b"") else None
         for name in store.call(teams_of):
-            members = {
-                access: [user.name for user in users or () if role in user.roles]
-                for access, role in zip(("readers", "writers"), team_roles(name), strict=True)
-            }
-            if maintainers := [user.name for user in users or () if maintainer_role(name) in user.roles]:
-                members["maintainers"] = maintainers
-            facts.append({"name": name, "prefix": team_prefix(name), **({} if users is None else members)})
-            lines += [name, *(f"  {access}: {', '.join(names)}" for access, names in members.items() if names)]
+            members, member_lines = ({}, []) if roster is None else _report_members(roster, name)
+            facts.append({"name": name, "prefix": team_prefix(name), **members})
+            lines += [name, *member_lines]
     print_report((facts, lines), as_json=as_json)
+
+
+def _report_members(roster: Roster, name: str) -> Report:
+    def holders(role: str) -> list[str]:
+        return [user.name for user in roster.records.users if role in user.roles]
+
+    reader, writer = team_roles(name)
+    members = {"readers": holders(reader), "writers": holders(writer)}
+    if maintainers := holders(maintainer_role(name)):
+        members["maintainers"] = maintainers
+    if removed := {each.person.name for each in roster.restrictions if {reader, writer} <= set(each.removed_roles)}:
+        members["removed"] = sorted(removed)
+    states = {user: roster.state_of(user) for users in members.values() for user in users}
+    inactive = {user: state for user, state in states.items() if state != "active"}
+    lines = [f"  {access}: {', '.join(map(roster.mark, users))}" for access, users in members.items() if users]
+    return {**members, "states": inactive} if inactive else members, lines

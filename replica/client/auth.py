@@ -65,7 +65,8 @@ class AsyncAuth:
 
     Under a protocol without a total order, and during an upgrade from release 0.3, all but `whoami` and `file_tokens`
     raise `Unsupported`; at a replica of that release, all do. The ``own`` methods need feature level 4. Explicit roles,
-    `login_oidc`, `logout`, `account`, `describe_details` and `set_strict_leases` need level 5.
+    `login_oidc`, `logout`, `account`, `describe_details` and `set_strict_leases` need level 5. `block`, `unblock`,
+    `remove_roles`, `restore_roles` and `describe_people` need level 6.
     """
 
     def __init__(self, store: _Store) -> None:
@@ -89,20 +90,26 @@ class AsyncAuth:
         await self._change(_with_roles(login, roles))
         return token
 
-    async def login_oidc(self, id_token: str, *, nonce: str, ttl_s: float = 12 * 3600) -> str:
+    async def login_oidc(self, id_token: str, *, nonce: str, ttl_s: float = 12 * 3600, access_token: str = "") -> str:
         """Exchange an OpenID Connect ID token, once, for a login token. This client needs no credential.
+
+        Args:
+            access_token: the one that was issued with the ID token. If that lacks the groups, the replica uses it to
+                ask the provider's userinfo endpoint.
 
         Raises:
             Unauthenticated: the ID token is not valid, or lacks this ``nonce``.
-            PermissionDenied: none of the user's groups maps to a role.
+            PermissionDenied: the person is blocked, or no group maps to a role that the person may have.
             Unavailable: no replica can reach both the provider and a quorum.
         """
-        if not (_is_ascii(id_token) and _is_ascii(nonce)):
-            raise InvalidArgument("an ID token and its nonce are ASCII text")
+        if not (_is_ascii(id_token) and _is_ascii(nonce) and _is_ascii(access_token)):
+            raise InvalidArgument("an ID token, its nonce and its access token are ASCII text")
         if (admin := self._store._admin()) is None:
             raise Unsupported("only a cluster has single sign-on")
         token, seconds = new_token(), as_seconds(ttl_s, "ttl_s")
-        request = wire.LoginOidcRequest(id_token=id_token, nonce=nonce, digest=hash_token(token), ttl_s=seconds)
+        request = wire.LoginOidcRequest(
+            id_token=id_token, nonce=nonce, digest=hash_token(token), ttl_s=seconds, access_token=access_token
+        )
         await admin.call("LoginOidc", request.SerializeToString(), self._store.options.timeout_s)
         return token
 
@@ -161,6 +168,33 @@ class AsyncAuth:
         """Return the explicit roles, the tokens that have them, the users of single sign-on, and the lease rules."""
         return cast("kv.AuthDetails", await self._read(kv.DescribeAuthDetails()))
 
+    async def describe_people(self) -> kv.People:
+        """Return the users of single sign-on with their addresses and states, and all blocks and removals."""
+        return cast("kv.People", await self._read(kv.DescribePeople()))
+
+    async def block(self, person: str) -> kv.AuthStatus:
+        """End the tokens, logins and streams of a person of single sign-on for good, and refuse its sign-ins.
+
+        The block covers the person's issuer and subject, and every user with its verified address. It lasts until
+        `unblock`, even if the users are deleted.
+
+        Args:
+            person: a user's name, such as ``sso:ada@example.org``, or an e-mail address.
+        """
+        return await self._change(kv.SetBlocked(_name(person), True))
+
+    async def unblock(self, person: str) -> kv.AuthStatus:
+        """Let a person sign in again. Its earlier tokens stay revoked."""
+        return await self._change(kv.SetBlocked(_name(person), False))
+
+    async def remove_roles(self, person: str, roles: Iterable[str]) -> kv.AuthStatus:
+        """Keep roles from a person, named as for `block`, whatever its groups say. It need not have them now."""
+        return await self._change(kv.SetRolesRemoved(_name(person), _role_names(roles), True))
+
+    async def restore_roles(self, person: str, roles: Iterable[str]) -> kv.AuthStatus:
+        """Lift the removal of roles. The person's next sign-in gives those that its groups map to."""
+        return await self._change(kv.SetRolesRemoved(_name(person), _role_names(roles), False))
+
     async def set_strict_leases(self, strict: bool) -> kv.AuthStatus:
         """Set whether renewing a lease needs write access to its keys, and listing leases read access to theirs."""
         return await self._change(kv.SetStrictLeases(as_bool(strict, "strict")))
@@ -182,7 +216,7 @@ class AsyncAuth:
         return await self._change(kv.SetPassword(name, await _hash(password)))
 
     async def delete_user(self, name: str) -> kv.AuthStatus:
-        """Remove a user, and revoke its tokens."""
+        """Remove a user, and revoke its tokens. A person of single sign-on can sign in again: see `block`."""
         return await self._change(kv.DeleteUser(name))
 
     async def grant_role(self, user: str, role: str) -> kv.AuthStatus:
@@ -190,7 +224,7 @@ class AsyncAuth:
         return await self._change(kv.GrantRole(user, role))
 
     async def revoke_role(self, user: str, role: str) -> kv.AuthStatus:
-        """Take a role from a user."""
+        """Take a role from a user. From feature level 6, no sign-in gives it back before `restore_roles`."""
         return await self._change(kv.RevokeRole(user, role))
 
     async def add_role(self, name: str, *, explicit: bool = False) -> kv.AuthStatus:
@@ -323,12 +357,16 @@ async def _supported(request: Awaitable[object]) -> object:
 
 
 def _with_roles(operation: kv.AddToken | kv.AddOwnToken | kv.AddLogin, roles: Iterable[str]) -> kv.AuthOperation:
-    if isinstance(roles, str) or not isinstance(roles, Iterable):
-        raise InvalidArgument("roles must be a list of names")
-    names = tuple(map(_name, roles))
+    names = _role_names(roles)
     if names and isinstance(operation, kv.AddToken) and not operation.token.user:
         raise InvalidArgument("only the token of a user can have explicit roles")
     return kv.WithRoles(operation, names) if names else operation
+
+
+def _role_names(roles: Iterable[str]) -> tuple[str, ...]:
+    if isinstance(roles, str) or not isinstance(roles, Iterable):
+        raise InvalidArgument("roles must be a list of names")
+    return tuple(map(_name, roles))
 
 
 def _prefixes(prefixes: Iterable[Text]) -> tuple[bytes, ...]:

@@ -59,6 +59,7 @@ from replica.kv.operations import (
     DescribeAuth,
     DescribeAuthDetails,
     DescribeLease,
+    DescribePeople,
     Get,
     Got,
     GrantLease,
@@ -904,7 +905,7 @@ def _bad_value(value: bytes) -> TooLarge:
     return TooLarge(f"a value has at most {VALUE_BYTES_MAX} bytes, not {len(value)}")
 
 
-_SENT_ALONE = frozenset({ListLeases, DescribeAuth, DescribeAuthDetails, WhoAmI, ListFileTokens})
+_SENT_ALONE = frozenset({ListLeases, DescribeAuth, DescribeAuthDetails, DescribePeople, WhoAmI, ListFileTokens})
 _LEASE_OPERATIONS = frozenset({GrantLease, KeepAlive})
 _CHECKED_AT_ONCE = 16_384
 """Items of `put_many` that are validated in one event loop iteration."""

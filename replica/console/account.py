@@ -28,6 +28,9 @@ Form: TypeAlias = ImmutableMultiDict[str, str]
 
 DAYS_MAX: Final = 3650
 
+PASSWORD_CHARACTERS_MIN: Final = 8
+"""A shorter password is accepted with a warning."""
+
 _NOTICES: Final = {
     "password": "Your password is changed, and the other sessions that used the old one have ended.",
     "revoke": "The token is revoked.",
@@ -45,6 +48,8 @@ async def show(request: Request, *, status: int = 200, problem: str = "", form: 
         "account.html",
         status=status,
         problem=problem,
+        has_short_password="short" in request.query_params,
+        password_characters_min=PASSWORD_CHARACTERS_MIN,
         notice=_NOTICES.get(request.query_params.get("done", ""), ""),
         form=form or ImmutableMultiDict(),
         identity=identity,
@@ -89,7 +94,8 @@ async def _change_password(request: Request, form: Form) -> Response:
     except SynodError as error:
         problem = f"Your password is changed. Signing in with it failed: {error.reason}"
         return render_page(request, "sign_in.html", status=503, problem=problem, next="/account")
-    response = redirect(request, "/account?done=password")
+    warning = "&short=1" if len(password) < PASSWORD_CHARACTERS_MIN else ""
+    response = redirect(request, f"/account?done=password{warning}")
     visitors.set_cookie(request, response, session)
     return response
 

@@ -31,6 +31,9 @@ Connect: TypeAlias = Callable[..., AsyncStore]
 NO_TOKEN: Final = "anonymous visitor"  # noqa: S105 - it is valid nowhere
 """Sent for a visitor without credentials, who would otherwise be the user that the console's certificate names."""
 
+PROVIDER_WAIT_S: Final = 30.0
+"""Added to the timeout of a sign-in, during which a replica makes up to three requests of 10 s to the provider."""
+
 CONNECTIONS_MAX: Final = 2000
 """Beyond that, the least recently used connection is closed, and reopened on demand."""
 
@@ -98,13 +101,13 @@ class CallerPool:
             await caller.admit(lambda: self._check_store(caller.metadata, team))
         return caller
 
-    async def login_oidc(self, id_token: str, nonce: str, ttl_s: float) -> str:
+    async def login_oidc(self, id_token: str, nonce: str, ttl_s: float, access_token: str = "") -> str:
         """Have a replica verify an ID token, and return the login that it grants. This needs no credential."""
-        caller = self._open("", "")
+        store = self._open_store("", self._settings.timeout_s + PROVIDER_WAIT_S)
         try:
-            return await caller.metadata.store.auth.login_oidc(id_token, nonce=nonce, ttl_s=ttl_s)
+            return await store.auth.login_oidc(id_token, nonce=nonce, ttl_s=ttl_s, access_token=access_token)
         finally:
-            await caller.close()
+            await store.close()
 
     async def add(self, key: CallerKey, caller: Caller) -> Caller:
         """Keep a connection for a key that has none, and return it."""
@@ -154,18 +157,20 @@ class CallerPool:
         prefix = team_prefix(team) if team else self._settings.prefix
         return Caller(lambda: self._open_metadata(token, prefix), token, has_store=has_store, sign_in=sign_in)
 
-    def _open_metadata(self, token: str, prefix: str) -> AsyncMetadata:
+    def _open_store(self, token: str, timeout_s: float) -> AsyncStore:
         settings = self._settings
-        store = self._connect(
+        return self._connect(
             settings.endpoints,
-            timeout_s=settings.timeout_s,
+            timeout_s=timeout_s,
             tls_authority=settings.tls_authority,
             tls_certificate=settings.tls_certificate,
             tls_key=settings.tls_key,
             token=token or (NO_TOKEN if settings.tls_certificate else ""),
             drain_s=0.0,
         )
-        metadata = AsyncMetadata(store, prefix=prefix)
+
+    def _open_metadata(self, token: str, prefix: str) -> AsyncMetadata:
+        metadata = AsyncMetadata(self._open_store(token, self._settings.timeout_s), prefix=prefix)
         metadata.columns = self._index_cache
         index = metadata.backend.index = self.indexes.of(prefix)
         metadata.backend.db.caches = index.caches

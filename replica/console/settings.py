@@ -17,6 +17,8 @@ LOOPBACK: Final = frozenset({"127.0.0.1", "::1", "localhost"})
 
 PORT: Final = 8400
 
+CLIENT_AUTH_METHODS: Final = ("auto", "client_secret_basic", "client_secret_post")
+
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """The store's endpoints, the listen address, and the allowed host names."""
@@ -72,6 +74,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     oidc_scopes: str = "openid profile email"
     warm_up: bool = True
     """Fill the search index in the background."""
+    oidc_client_auth: str = "auto"
+    """One of `CLIENT_AUTH_METHODS`: how the client secret is sent. ``auto`` follows the provider's metadata."""
 
     @property
     def public_origin(self) -> str:

@@ -23,7 +23,7 @@ from replica.console.teams import public_url_of
 from replica.console.visitors import Visitors
 
 if TYPE_CHECKING:
-    from replica.console.identity_provider import IdentityProvider
+    from replica.console.identity_provider import IdentityProvider, Tokens
 
 BEGIN_PATH: Final = "/sign-in/oidc"
 CALLBACK_PATH: Final = f"{BEGIN_PATH}/callback"
@@ -73,8 +73,8 @@ async def finish(request: Request) -> Response:
         return _failure_page(request, Unauthenticated(reason), "/runs")
     visitors: Visitors = request.app.state.visitors
     try:
-        id_token = await _fetch_id_token(request, flow)
-        session = await visitors.sign_in_with_id_token(id_token, flow.derive("nonce"), request)
+        id_token, access_token = await _fetch_tokens(request, flow)
+        session = await visitors.sign_in_with_id_token(id_token, flow.derive("nonce"), request, access_token)
     except SynodError as error:
         response = _failure_page(request, error, flow.next_path)
     else:
@@ -84,7 +84,7 @@ async def finish(request: Request) -> Response:
     return response
 
 
-async def _fetch_id_token(request: Request, flow: _Flow) -> str:
+async def _fetch_tokens(request: Request, flow: _Flow) -> Tokens:
     provider: IdentityProvider = request.app.state.identity_provider
     query, issuer = request.query_params, request.app.state.settings.oidc_issuer
     if query.get("iss", issuer) != issuer:  # RFC 9207

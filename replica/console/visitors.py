@@ -98,9 +98,11 @@ class Visitors:
         await self._end_replaced(self.of(request).session, request)
         return session
 
-    async def sign_in_with_id_token(self, id_token: str, nonce: str, request: Request) -> Session:
+    async def sign_in_with_id_token(
+        self, id_token: str, nonce: str, request: Request, access_token: str = ""
+    ) -> Session:
         """Start a session for the person whom an OpenID provider has identified. Raises `SynodError`."""
-        login = await self._callers.login_oidc(id_token, nonce, SHARED_LIFETIME_S)
+        login = await self._callers.login_oidc(id_token, nonce, SHARED_LIFETIME_S, access_token)
         return await self.sign_in(login, request, owns_login=True)
 
     async def sign_out(self, visitor: Visitor) -> None:

@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from .auth.records import EXTERNAL_PREFIX
 from .operations import (
     BATCH_BYTES_MAX,
     BATCH_OPERATIONS_MAX,
@@ -28,6 +29,7 @@ from .operations import (
     AddExternalLogin,
     AddLogin,
     AddSignIn,
+    AddUser,
     AnyOperation,
     AnyResult,
     AuthOperationBase,
@@ -64,9 +66,12 @@ from .operations import (
     RevokePermission,
     RevokeRole,
     RevokeToken,
+    SetBlocked,
     SetOwnPassword,
     SetPassword,
+    SetRolesRemoved,
     Transaction,
+    WithProfile,
     WithRoles,
 )
 
@@ -243,7 +248,25 @@ def validate_batch(operations: bytes, count: int, *, gateway: bool = False) -> l
         raise _unparsable("the batch", error) from None
     if len(decoded) != count:
         raise MalformedOperation(f"a batch says it has {count} operations and has {len(decoded)}")
+    if _RESERVED_NAME in operations:  # spares nearly every batch a loop in Python
+        for operation in decoded:
+            _check_user_name(operation.operation if type(operation) is OnBehalf else operation)
     return decoded
+
+
+_RESERVED_NAME: Final = EXTERNAL_PREFIX.encode()
+
+
+def _check_user_name(operation: AnyOperation) -> None:
+    """Refuse a new local user with a name of single sign-on, which an administrator would take for the person's own.
+
+    Only admission checks this. A log or a backup may hold such a user from an earlier release, and must still apply.
+    """
+    if type(operation) is AddUser and operation.name.startswith(EXTERNAL_PREFIX):
+        raise MalformedOperation(
+            f"{operation.name!r} cannot be a local user: names that begin with {EXTERNAL_PREFIX!r} are for single "
+            "sign-on, which creates each user at the first sign-in"
+        )
 
 
 def validate_reads(operations: bytes, count: int) -> list[ReadOperation]:
@@ -296,6 +319,9 @@ def _removes(operation: AnyOperation) -> bool:
 
 _REMOVING: Final = (
     AddExternalLogin,
+    WithProfile,
+    SetBlocked,
+    SetRolesRemoved,
     RemoveLogin,
     GetAccount,
     ListOwnTokens,
@@ -346,6 +372,7 @@ def check_operation(operation: AnyOperation) -> None:
         _one.decode(encoded)
     except _DECODE_ERRORS as error:
         raise MalformedOperation(str(error)) from None
+    _check_user_name(operation)
 
 
 # --------------------------------------------------------------------------------------------------------- footprints

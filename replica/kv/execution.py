@@ -25,14 +25,13 @@ from .operations import (
     SESSION_WINDOW,
     AnyOperation,
     AnyResult,
+    AuthDescription,
     AuthOperation,
     AuthOperationBase,
     AuthRead,
     BeginAnew,
     CloseSession,
     Compacted,
-    DescribeAuth,
-    DescribeAuthDetails,
     EnableAuth,
     Failed,
     Failure,
@@ -217,9 +216,10 @@ class Execution:
         return result
 
     def _apply_auth(self, index: int, operation: AuthOperation) -> AnyResult:
-        result = apply_auth(self._auth, operation, self._history.revision, self._principal_of(index))
-        self._history.meter.records += 1 + self._auth.size // COST_BYTES  # some operations scan all records
-        if isinstance(operation, DescribeAuth | DescribeAuthDetails | ListOwnTokens | GetAccount):
+        history = self._history
+        result = apply_auth(self._auth, operation, history.revision, self._principal_of(index), history.feature_level)
+        history.meter.records += 1 + self._auth.size // COST_BYTES  # some operations scan all records
+        if isinstance(operation, AuthDescription | ListOwnTokens | GetAccount):
             self._budget = 0
         return result if isinstance(operation, AuthRead | ListOwnTokens | GetAccount) else self._audit(index, result)
 

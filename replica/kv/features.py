@@ -36,6 +36,7 @@ from .operations import (
     Get,
     ImportOperation,
     Level5Operation,
+    Level6Operation,
     OnBehalf,
     Put,
     RaiseFeatureLevel,
@@ -65,6 +66,7 @@ OPERATION_LEVELS: Final[Mapping[type, int]] = {
     **dict.fromkeys((OnBehalf, *get_args(AuthOperation)), LEVEL_3),
     **dict.fromkeys(get_args(SelfServiceOperation), LEVEL_4),
     **dict.fromkeys(get_args(Level5Operation), LEVEL_5),
+    **dict.fromkeys(get_args(Level6Operation), LEVEL_6),
 }
 """The operations that the base level lacks, with the level that introduces each."""
 

@@ -40,9 +40,8 @@ from .operations import (
     LEASES_MAX,
     RESULT_BYTES_MAX,
     AnyResult,
+    AuthDescription,
     AuthOperationBase,
-    DescribeAuth,
-    DescribeAuthDetails,
     Failed,
     Failure,
     Get,
@@ -382,7 +381,7 @@ class StateMachine:
                 continue
             if isinstance(operation, AuthOperationBase):
                 results.append(apply_auth(self.auth, operation, history.revision))
-                budget -= RESULT_BYTES_MAX if isinstance(operation, DescribeAuth | DescribeAuthDetails) else 0
+                budget -= RESULT_BYTES_MAX if isinstance(operation, AuthDescription) else 0
                 continue
             while history.writing and isinstance(operation, LeaseOperationBase):
                 yield WAIT

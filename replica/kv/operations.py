@@ -19,18 +19,22 @@ import msgspec
 from msgspec import Meta
 
 from .auth.records import (
+    ADDRESS_CHARACTERS_MAX,
     EXTERNAL_NAME_CHARACTERS_MAX,
     AuthRecords,
     ExternalUser,
     Name,
     PasswordHash,
     Permission,
+    Person,
+    Restriction,
     Rights,
     RoleNames,
     Token,
     TokenDigest,
     TokenPrefixes,
     UnixTime,
+    UserState,
 )
 
 KEY_BYTES_MAX: Final = 4096
@@ -407,7 +411,7 @@ class GrantRole(AuthOperationBase, frozen=True, gc=False, tag=35):
 
 
 class RevokeRole(AuthOperationBase, frozen=True, gc=False, tag=36):
-    """Take a role from a user."""
+    """Take a role from a user. From feature level 6, it is a `SetRolesRemoved` for an identity provider's user."""
 
     user: str
     role: str
@@ -577,6 +581,37 @@ class DescribeAuthDetails(AuthOperationBase, frozen=True, gc=False, tag=62):
     """Read what feature level 5 adds to the result of `DescribeAuth`."""
 
 
+class WithProfile(AuthOperationBase, frozen=True, gc=False, tag=63):
+    """A sign-in with what feature level 6 records of it. Only replicas may send it."""
+
+    operation: AddExternalLogin
+    address: Annotated[str, Meta(max_length=ADDRESS_CHARACTERS_MAX)]
+    """The verified e-mail address, in lowercase; empty if the provider gave none."""
+    has_groups_claim: bool
+    """Without the claim, the user is suspended."""
+
+
+class SetBlocked(AuthOperationBase, frozen=True, gc=False, tag=64):
+    """Block or unblock a ``person``, which is the name of an identity provider's user, or an address."""
+
+    person: Name
+    blocked: bool
+
+
+class SetRolesRemoved(AuthOperationBase, frozen=True, gc=False, tag=65):
+    """Keep ``roles`` from a ``person`` whatever its groups say, or lift that removal. See `SetBlocked`."""
+
+    person: Name
+    roles: RoleNames
+    removed: bool
+
+
+class DescribePeople(AuthOperationBase, frozen=True, gc=False, tag=66):
+    """Read what feature level 6 adds to the result of `DescribeAuthDetails`."""
+
+
+Level6Operation: TypeAlias = WithProfile | SetBlocked | SetRolesRemoved | DescribePeople
+
 Level5Operation: TypeAlias = (
     AddExplicitRole | WithRoles | AddExternalLogin | RemoveLogin | GetAccount | SetStrictLeases | DescribeAuthDetails
 )
@@ -588,7 +623,10 @@ SelfServiceOperation: TypeAlias = (
 LoginOperation: TypeAlias = AddLogin | AddSignIn | RemoveSignIn
 """Any client may send these, and they take no right away."""
 
-AuthRead: TypeAlias = GetAuthStatus | DescribeAuth | DescribeAuthDetails | WhoAmI | ListFileTokens | GetSignIn
+AuthDescription: TypeAlias = DescribeAuth | DescribeAuthDetails | DescribePeople
+"""The reads whose result may be as large as the auth state."""
+
+AuthRead: TypeAlias = GetAuthStatus | AuthDescription | WhoAmI | ListFileTokens | GetSignIn
 
 AuthOperation: TypeAlias = (
     EnableAuth
@@ -607,6 +645,7 @@ AuthOperation: TypeAlias = (
     | AddLogin
     | SelfServiceOperation
     | Level5Operation
+    | Level6Operation
     | AuthRead
 )
 
@@ -660,6 +699,7 @@ READ_ONLY: Final = (
     GetAuthStatus,
     DescribeAuth,
     DescribeAuthDetails,
+    DescribePeople,
     WhoAmI,
     ListFileTokens,
     GetSignIn,
@@ -856,6 +896,14 @@ class AuthDetails(Result, frozen=True, gc=False, tag=34):
     strict_leases: bool = False
 
 
+class People(Result, frozen=True, gc=False, tag=35):
+    """The ``users`` of single sign-on, the ``states`` of those that are not active, and all blocks and removals."""
+
+    users: tuple[Person, ...] = ()
+    states: dict[str, UserState] = {}
+    restrictions: tuple[Restriction, ...] = ()
+
+
 class AuthFailure:
     """Codes of `Failed` for changes of users, roles and tokens. Nothing was changed."""
 
@@ -876,6 +924,7 @@ class AuthFailure:
     PASSWORD_REQUIRED: Final = "auth: password required"
     USER_REQUIRED: Final = "auth: user required"
     EXTERNAL_USER: Final = "auth: external user"
+    BLOCKED: Final = "auth: blocked"
     FULL: Final = "auth: full"
 
 
@@ -963,6 +1012,7 @@ AnyResult: TypeAlias = (
     | Identity
     | Account
     | AuthDetails
+    | People
 )
 
 

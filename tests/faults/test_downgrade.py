@@ -11,14 +11,16 @@ from click.testing import CliRunner
 from deploy import Cluster, ClusterError, admin
 from deploy.upgrade_cli import upgrade
 from replica.cli import main
-from replica.client import PermissionDenied, Unsupported, connect
+from replica.client import PermissionDenied, Unauthenticated, Unsupported, connect
 from replica.client.auth import SignIns
 from replica.kv.features import SUPPORTED_LEVEL
 from replica.storage.data_directory import COMPATIBLE_FORMAT, FORMAT_VERSION
+from tests.support.oidc import CLIENT_ID, oidc_provider
 from tests.support.releases import (
     LAST_AT_LEVEL_2,
     LAST_AT_LEVEL_3,
     LAST_AT_LEVEL_4,
+    LAST_AT_LEVEL_5,
     released_sources,
     run_cli,
     using_release,
@@ -263,6 +265,94 @@ def test_replicas_of_0_5_0_keep_the_same_users_and_tokens_until_level_5(tmp_path
         cluster.down(timeout_s=5.0)
 
 
+@pytest.fixture
+def provider(tmp_path):
+    with oidc_provider(tmp_path / "provider") as provider:
+        provider.set_user("1", email="ada@example.org", groups=["vision", "speech"])
+        yield provider
+
+
+@pytest.mark.peers
+def test_replicas_of_0_6_0_keep_the_same_people_until_level_6(tmp_path, monkeypatch, provider):
+    sources, ada = released_sources(tmp_path / "sources", LAST_AT_LEVEL_5), "sso:ada@example.org"
+    oidc = {"issuer": provider.issuer, "client_id": CLIENT_ID, "authority": provider.ca_file}
+    oidc["groups"] = "{team}={team}:writer"
+    settings = [f"--set=security.oidc.{name}={value}" for name, value in oidc.items()]
+    run_cli(sources, "cluster", "up", "--folder", tmp_path / "cluster", "--base-port", "0", *settings)
+    cluster = Cluster.open(tmp_path / "cluster")
+    endpoints = ",".join(cluster.endpoints)
+    target = "--endpoints", endpoints, "--timeout", 60
+
+    def sign_in():
+        with connect(endpoints, token="", timeout_s=60) as store:
+            return store.auth.login_oidc(provider.id_token("1"), nonce="nonce")
+
+    def roles_of(token):
+        with connect(endpoints, token=token, timeout_s=60) as store:
+            return store.auth.account().roles
+
+    def use_level_5():
+        assert "undo this at the next sign-in" in invoke(main, "team", "remove-member", "vision", ada, *target)
+        assert roles_of(sign_in()) == ("speech-write", "vision-write")
+        assert ada in invoke(main, "user", "list", *target)
+        with connect(endpoints, timeout_s=60) as store, pytest.raises(Unsupported):
+            store.auth.block(ada)
+        wait_until(states_are_equal)
+
+    def states_are_equal():
+        replies = [admin.digest(endpoint, 0, access=cluster.access) for endpoint in cluster.endpoints]
+        return len({(each.applied, each.digest) for each in replies}) == 1
+
+    def has_level(level, held=0):
+        statuses = (admin.status(each, access=cluster.access) for each in cluster.endpoints)
+        return {(each.feature_level, each.held_feature_level) for each in statuses} == {(level, held)}
+
+    try:
+        with connect(endpoints, timeout_s=60) as store:
+            store.auth.add_user("root")
+            store.auth.grant_role("root", "root")
+            monkeypatch.setenv("SYNOD_TOKEN", store.auth.create_token("operator", user="root"))
+            store.auth.enable()
+        wait_until(lambda: has_level(5))
+        invoke(main, "team", "add", "vision", "speech", *target)
+        run_cli(sources, "user", "add", "sso:local", "--no-password", *target)  # the new release replays this
+        with connect(endpoints, token=sign_in(), timeout_s=60) as store:
+            job = store.auth.create_own_token("job")
+        cluster.kill(1)
+        cluster.start(1, timeout_s=120)
+        use_level_5()
+        invoke(upgrade, "hold", "--level", 5, "--folder", cluster.folder)
+        for replica in (2, 3):
+            cluster.restart(replica, timeout_s=120)
+        wait_until(lambda: has_level(5, held=5))
+        use_level_5()
+
+        cluster.kill(1)
+        with using_release(sources):
+            cluster.start(1, timeout_s=120)
+        assert formats(cluster) == {9}
+        wait_until(states_are_equal)
+        invoke(upgrade, "release", "--folder", cluster.folder)
+        cluster.restart(1, timeout_s=120)
+        wait_until(lambda: has_level(SUPPORTED_LEVEL))
+        assert formats(cluster) == {FORMAT_VERSION}
+        with connect(endpoints, timeout_s=60) as store:
+            wait_until(lambda: store.auth.whoami().feature_level == SUPPORTED_LEVEL)
+        assert "sso:local" in run_cli(sources, "user", "list", *target)
+
+        run_cli(sources, "team", "remove-member", "vision", ada, *target)
+        assert roles_of(sign_in()) == roles_of(job) == ("speech-write",)
+        invoke(main, "user", "block", "ada@example.org", *target)
+        with pytest.raises(Unauthenticated):
+            roles_of(job)
+        wait_until(states_are_equal)
+        invoke(main, "backup", tmp_path / "backup", *target)
+        with pytest.raises(AssertionError, match="has format 4"):
+            run_cli(sources, "restore", tmp_path / "backup", "--folder", tmp_path / "restored", "--base-port", "0")
+    finally:
+        cluster.down(timeout_s=5.0)
+
+
 @pytest.mark.replica_failure("status 2")
 async def test_members_of_both_releases_join_until_the_hold_is_released(tmp_path, sources):
     def steps(operator, cluster):
@@ -311,11 +401,12 @@ def test_the_previous_release_reopens_its_store_and_restores_a_backup(tmp_path, 
         cluster.down()
 
 
+@pytest.mark.parametrize("release", [LAST_AT_LEVEL_4, LAST_AT_LEVEL_5], ids=["0.5.0", "0.6.0"])
 @pytest.mark.parametrize("protocol", ["mencius", "craq"])
-async def test_the_last_release_understands_shared_votes_and_longer_read_replies(tmp_path, protocol):
+async def test_earlier_releases_understand_shared_votes_and_longer_read_replies(tmp_path, protocol, release):
     def steps(operator, _cluster):
         for replica in (2, 3, 1):
             operator.upgrade(replica)
 
     (tmp_path / "sources").mkdir()
-    await run_under_load(tmp_path / "cluster", released_sources(tmp_path / "sources", LAST_AT_LEVEL_4), protocol, steps)
+    await run_under_load(tmp_path / "cluster", released_sources(tmp_path / "sources", release), protocol, steps)

@@ -4,8 +4,10 @@ It accepts any client. Its hooks add what it lacks: checks of PKCE and of the cl
 """
 
 import threading
+import time
 import warnings
 from contextlib import contextmanager
+from urllib.parse import unquote_plus
 
 import flask
 import httpx
@@ -42,6 +44,16 @@ class Provider:
         self.metadata = {}
         """Replaces fields of the discovery document."""
         self.client_secret = CLIENT_SECRET
+        self.auth_methods = {"client_secret_basic", "client_secret_post"}
+        """Those that it accepts, whatever its metadata says."""
+        self.decodes_secret = False
+        """Whether it undoes the percent-encoding of a secret in the header."""
+        self.wrong_userinfo = {}
+        """Replaces claims of userinfo. None removes one."""
+        self.signs_userinfo = False
+        self.failing_paths = set()
+        self.delays_s = {}
+        """How long the answers take, by path."""
         self.is_down = False
         self.requests = []
         """The path of every request."""
@@ -68,6 +80,10 @@ class Provider:
 
     def id_token(self, subject, nonce="nonce"):
         """Return an ID token, without a console."""
+        return self.tokens(subject, nonce)["id_token"]
+
+    def tokens(self, subject, nonce="nonce"):
+        """Return the token endpoint's answer, which has an ``id_token`` and an ``access_token``."""
         client = {"client_id": CLIENT_ID, "redirect_uri": "https://127.0.0.1/callback"}
         query = {**client, "response_type": "code", "scope": "openid profile email", "nonce": nonce}
         query |= {"code_challenge": create_s256_code_challenge("verifier"), "code_challenge_method": "S256"}
@@ -75,7 +91,7 @@ class Provider:
         back = httpx.URL(self.authorize(httpx.URL(f"{self.issuer}/oauth2/authorize", params=query), subject))
         form = {**client, "grant_type": "authorization_code", "code": back.params["code"], "code_verifier": "verifier"}
         response = self._client.post(f"{self.issuer}/oauth2/token", data=form, auth=(CLIENT_ID, self.client_secret))
-        return response.json["id_token"]
+        return response.json
 
     async def sign_in(self, client, subject, path="/sign-in/oidc"):
         """Do what a browser does, with a console's `httpx.AsyncClient`. Return the response of the callback."""
@@ -87,12 +103,16 @@ class Provider:
         warnings.simplefilter("ignore", AuthlibDeprecationWarning)  # pytest resets the filters for each test
         request, self._storage = flask.request, flask.g.oidc_provider_mock_storage
         self.requests.append(request.path)
-        if self.is_down:
+        time.sleep(self.delays_s.get(request.path, 0))
+        if self.is_down or request.path in self.failing_paths:
             return "down for maintenance", 503
         if request.path != "/oauth2/token":
             return None
-        secret = request.authorization.password if request.authorization else request.form.get("client_secret")
-        if secret != self.client_secret:
+        method, secret = "client_secret_post", request.form.get("client_secret")
+        if request.authorization:
+            method, secret = "client_secret_basic", request.authorization.password
+            secret = unquote_plus(secret) if self.decodes_secret else secret
+        if secret != self.client_secret or method not in self.auth_methods:
             return {"error": "invalid_client"}, 401
         challenge = create_s256_code_challenge(request.form.get("code_verifier", ""))
         if self._challenges.get(request.form.get("code")) != ("S256", challenge):
@@ -111,7 +131,16 @@ class Provider:
             return flask.jsonify(response.json | self.metadata)
         if request.path == "/oauth2/token" and (self.wrong_claims or self.wrong_signature):
             return flask.jsonify(response.json | {"id_token": self._falsify(response.json["id_token"])})
+        if request.path == "/userinfo":
+            return self._amend_userinfo(response.json)
         return response
+
+    def _amend_userinfo(self, claims):
+        claims = {name: value for name, value in (claims | self.wrong_userinfo).items() if value is not None}
+        if not self.signs_userinfo:
+            return flask.jsonify(claims)
+        key = RSAKey.import_key(self._storage.jwk.as_dict(is_private=True))
+        return flask.Response(jwt.encode({"alg": "RS256"}, claims, key), content_type="application/jwt")
 
     def _falsify(self, id_token):
         key = RSAKey.import_key(self._storage.jwk.as_dict(is_private=True))

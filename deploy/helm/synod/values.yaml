@@ -116,10 +116,12 @@ oidc:
   groups: []
   # The certificate of the provider's private CA, in one of extraVolumeMounts.
   caFile: ""
-  # Empty, or 0: the defaults of `synod console --oidc-scopes`, and of security.oidc in the replicas' configuration.
+  # Empty, or 0: the defaults of `synod console`, and of security.oidc in the replicas' configuration.
   scopes: []
+  clientAuth: ""
   nameClaim: ""
   groupsClaim: ""
+  groupsField: ""
   rolesTtlSeconds: 0
 
 # The access to S3, for artifacts and backups.

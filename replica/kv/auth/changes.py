@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from replica.kv import operations as kv
 from replica.kv.evaluation import OperationFailed
+from replica.kv.features import BASE_LEVEL, LEVEL_6
 from replica.kv.operations import AuthFailure
 
 from .external_users import find_user, renew_user
@@ -31,6 +32,7 @@ from .records import (
     Token,
     User,
 )
+from .restrictions import set_blocked, set_roles_removed
 from .state import STRICT_LEASES, AuthState, RecordTable, decode_principal
 
 STATE_BYTES_MAX: Final = 5 << 19
@@ -53,8 +55,13 @@ _GROWING: Final = (
 )
 
 
-def apply_auth(state: AuthState, operation: kv.AuthOperation, revision: int, principal: bytes = b"") -> kv.AnyResult:
-    """Apply an operation of ``principal`` at the store's ``revision``. A failure is returned as a `Failed` result."""
+def apply_auth(
+    state: AuthState, operation: kv.AuthOperation, revision: int, principal: bytes = b"", level: int = BASE_LEVEL
+) -> kv.AnyResult:
+    """Apply an operation of ``principal`` at the store's ``revision`` and feature ``level``.
+
+    A failure is returned as a `Failed` result.
+    """
     try:
         match operation:
             case kv.GetAuthStatus():
@@ -65,6 +72,11 @@ def apply_auth(state: AuthState, operation: kv.AuthOperation, revision: int, pri
                 raise OperationFailed(kv.Failure.INVALID, "this read must be alone in its batch")
             case kv.DescribeAuthDetails():
                 return state.describe_details(revision)
+            case kv.DescribePeople():
+                return state.describe_people(revision)
+            case kv.RevokeRole(user, role) if level >= LEVEL_6 and user in state.external_users:
+                _revoke_role(state, _user(state, user), role)
+                _change(state, kv.SetRolesRemoved(user, (role,), True), principal)  # or a sign-in would undo it
             case kv.GetAccount():
                 rights = state.resolve(principal)
                 if isinstance(rights, str) or not rights.user:
@@ -87,12 +99,18 @@ def _change(state: AuthState, operation: kv.AuthOperation, principal: bytes) -> 
             _enable(state)
         case kv.AddLogin():
             _add_login(state, operation, principal)
-        case kv.AddExternalLogin():
+        case kv.AddExternalLogin() | kv.WithProfile():
             _add_external_login(state, operation, principal)
         case kv.RemoveLogin():
             _remove_login(state, principal)
         case kv.AddSignIn() | kv.RemoveSignIn() | kv.GetSignIn():
             _apply_sign_in(state, operation, principal)
+        case kv.SetBlocked(person, blocked):
+            set_blocked(state, person, blocked=blocked)
+            state.record_change(revised=True)
+        case kv.SetRolesRemoved(person, roles, removed):
+            set_roles_removed(state, person, roles, removed=removed)
+            state.record_change(revised=True)
         case kv.WithRoles():
             _add_with_roles(state, operation, principal)
         case _:
@@ -272,6 +290,8 @@ def _add_token(state: AuthState, token: Token) -> None:
         raise OperationFailed(AuthFailure.TOKEN_EXISTS, message)
     if token.user:
         _user(state, token.user)
+    if state.state_of(token.user) == "blocked":  # or it would begin to work when the block is lifted
+        raise OperationFailed(AuthFailure.BLOCKED, f"the user '{token.user}' is blocked, and cannot be given a token")
     if state.tokens.get(token.digest, token).user != token.user:
         state.token_roles.delete(token.digest)
     state.tokens.put(token.digest, token)
@@ -309,7 +329,8 @@ def _add_login(state: AuthState, operation: kv.AddLogin, encoded_principal: byte
     _put_login(state, operation, principal.name, principal.password_revision)
 
 
-def _add_external_login(state: AuthState, operation: kv.AddExternalLogin, principal: bytes) -> None:
+def _add_external_login(state: AuthState, request: kv.AddExternalLogin | kv.WithProfile, principal: bytes) -> None:
+    operation = request.operation if isinstance(request, kv.WithProfile) else request
     if principal != SYSTEM_PRINCIPAL:
         raise OperationFailed(AuthFailure.EXTERNAL_USER, "only a replica that has verified an ID token may send this")
     known, login = find_user(state, operation.issuer, operation.subject), state.logins.get(operation.digest)
@@ -318,9 +339,9 @@ def _add_external_login(state: AuthState, operation: kv.AddExternalLogin, princi
     if state.knows_token(operation.digest):
         raise OperationFailed(AuthFailure.TOKEN_EXISTS, "this token exists already")
     if known is None:
-        _require_space(state, operation)
-    user = renew_user(state, operation, known)
-    if user.roles:
+        _require_space(state, request)
+    user = state.users[renew_user(state, request, known)]
+    if user.roles and state.state_of(user.name) == "active":
         _put_login(state, kv.AddLogin(operation.digest, operation.expires_at), user.name, user.password_revision)
         _set_roles(state.login_roles, operation.digest, state.explicit_roles_of(user.name))
     state.record_change(revised=True)

@@ -22,7 +22,11 @@ PROTECTED_PREFIX: Final = b".synod-protected/"
 PASSWORD_SCHEME: Final = "scrypt-15-8-1"
 """The hash function with log2 N, r and p. It is fixed, so that no stored hash can make a login expensive."""
 
+EXTERNAL_PREFIX: Final = "sso:"
+"""Begins the name of every user of single sign-on. Releases up to 0.6.0 let local users have such names too."""
+
 EXTERNAL_NAME_CHARACTERS_MAX: Final = 128
+ADDRESS_CHARACTERS_MAX: Final = 255
 
 Name: TypeAlias = Annotated[str, Meta(min_length=1, max_length=255)]
 RoleNames: TypeAlias = Annotated[tuple[Name, ...], Meta(max_length=1024)]
@@ -32,6 +36,8 @@ UnixTime: TypeAlias = Annotated[float, Meta(ge=-1e11, le=1e12)]
 TokenPrefixes: TypeAlias = Annotated[tuple[Annotated[bytes, Meta(max_length=255)], ...], Meta(max_length=8)]
 Access: TypeAlias = Literal["read", "write", "readwrite"]
 TokenRole: TypeAlias = Literal["read", "write", "admin"]
+UserState: TypeAlias = Literal["active", "suspended", "blocked"]
+"""Only an active user's tokens work. Expiry is no stored state, because it comes by the clock."""
 
 
 class Level(IntEnum):
@@ -83,6 +89,34 @@ class ExternalUser(msgspec.Struct, frozen=True, array_like=True):
     """When the provider issued the ID token of the last sign-in."""
     used_tokens: tuple[str, ...]
     """Digests of the accepted ID tokens that were issued then."""
+
+
+class Profile(msgspec.Struct, frozen=True, array_like=True):
+    """What feature level 6 records of the `ExternalUser` of the same name."""
+
+    address: str
+    """The last verified e-mail address, in lowercase; empty if the provider has never given one."""
+    state: UserState
+
+
+class Person(msgspec.Struct, frozen=True, array_like=True, order=True):
+    """A user of single sign-on, as the provider identifies it (`replica.kv.auth.people`).
+
+    One that is known only by its ``address`` has that as its ``name``, and no ``issuer`` and ``subject``.
+    """
+
+    name: str
+    issuer: str = ""
+    subject: str = ""
+    address: str = ""
+
+
+class Restriction(msgspec.Struct, frozen=True, array_like=True):
+    """What an administrator denies a person, whatever its groups say."""
+
+    person: Person
+    blocked: bool = False
+    removed_roles: tuple[str, ...] = ()
 
 
 class Token(msgspec.Struct, frozen=True, array_like=True):

@@ -16,6 +16,11 @@ Feature level 5 adds records of its own, because replicas of earlier releases mu
     auth/external/NAME        ->  `ExternalUser`
     auth/option/NAME          ->  true
 
+So does level 6:
+
+    auth/profile/NAME         ->  `Profile`
+    auth/restriction/DIGEST   ->  `Restriction`
+
 A cluster that has never used access control has none of them.
 """
 
@@ -29,9 +34,10 @@ import msgspec
 from msgspec.structs import replace
 
 from replica.kv.layout import META, decode_record
-from replica.kv.operations import AuthDetails, prefix_end
+from replica.kv.operations import AuthDetails, People, prefix_end
 from replica.kv.store import Reader, Store
 
+from .people import address_in_name
 from .records import (
     FULL_RIGHTS,
     GATEWAY_PRINCIPAL,
@@ -41,13 +47,17 @@ from .records import (
     Level,
     Login,
     OwnToken,
+    Person,
     Principal,
+    Profile,
     Proof,
+    Restriction,
     Rights,
     Role,
     Token,
     TokenRole,
     User,
+    UserState,
 )
 from .rights import own_token_rights, token_rights, user_rights
 
@@ -60,14 +70,22 @@ _EXPLICIT_PREFIX: Final = PREFIX + b"explicit/"
 _LOGIN_ROLES_PREFIX: Final = PREFIX + b"login-roles/"
 _EXTERNAL_PREFIX: Final = PREFIX + b"external/"
 _OPTION_PREFIX: Final = PREFIX + b"option/"
+_PROFILE_PREFIX: Final = PREFIX + b"profile/"
+_RESTRICTION_PREFIX: Final = PREFIX + b"restriction/"
 
 LOGIN_PREFIXES: Final = (LOGIN_PREFIX, _LOGIN_ROLES_PREFIX)
 LEVEL_5_PREFIXES: Final = (_EXPLICIT_PREFIX, _EXTERNAL_PREFIX, _OPTION_PREFIX)
+LEVEL_6_PREFIXES: Final = (_PROFILE_PREFIX, _RESTRICTION_PREFIX)
 
 STRICT_LEASES: Final = "strict-leases"
 
 ANONYMOUS: Final = "a token is required, or a user's password or certificate, and the client sent none"
 REVOKED: Final = "the client's token was revoked"
+
+_INACTIVE: Final[Mapping[UserState, str]] = {
+    "suspended": "is suspended, because the identity provider sent no groups at its last sign-in: sign in again",
+    "blocked": "is blocked by an administrator",
+}
 
 RESOLVED_MAX: Final = 32_768
 """Principals whose rights are cached."""
@@ -143,7 +161,9 @@ class AuthState:
         """Counts the changes of users, roles and named tokens, like etcd's auth revision."""
         self.changes = changes
         """Counts every change, logins too, and so tells whether a replica is up to date."""
-        self.external_users = RecordTable(store, _EXTERNAL_PREFIX, ExternalUser)
+        self.profiles = RecordTable(store, _PROFILE_PREFIX, Profile)
+        self.restrictions = RecordTable(store, _RESTRICTION_PREFIX, Restriction)
+        self.external_users = RecordTable(store, _EXTERNAL_PREFIX, ExternalUser, self.profiles)
         self.explicit_roles = RecordTable(store, _EXPLICIT_PREFIX, bool)
         self.token_roles = RecordTable(store, PREFIX + b"token-roles/", tuple[str, ...])
         self.login_roles = RecordTable(store, _LOGIN_ROLES_PREFIX, tuple[str, ...])
@@ -162,12 +182,32 @@ class AuthState:
     def size(self) -> int:
         """The bytes of everything but the login tokens."""
         tokens = self.tokens.size + self.own_tokens.size + self.token_roles.size + self.revoked.size
-        return self.users.size + self.external_users.size + self.roles.size + self.explicit_roles.size + tokens
+        people = self.external_users.size + self.profiles.size + self.restrictions.size
+        return self.users.size + people + self.roles.size + self.explicit_roles.size + tokens
 
     @property
     def strict_leases(self) -> bool:
         """Whether renewing and listing leases need rights to their keys."""
         return STRICT_LEASES in self.options
+
+    def state_of(self, user: str) -> UserState:
+        """Return a user's state. One without a profile is active."""
+        profile = self.profiles.get(user)
+        return "active" if profile is None else profile.state
+
+    def person_of(self, user: ExternalUser) -> Person:
+        """Return how the provider identifies a user.
+
+        Until its first sign-in at feature level 6, a user has no profile. Its name is then the only record of its
+        address, since a user is by default named after its verified one.
+        """
+        profile = self.profiles.get(user.name)
+        address = address_in_name(user.name) if profile is None else profile.address
+        return Person(user.name, user.issuer, user.subject, address)
+
+    def people(self) -> list[Person]:
+        """Return the users of single sign-on, by name."""
+        return [self.person_of(self.external_users[name]) for name in sorted(self.external_users)]
 
     def revoke_token(self, digest: str) -> None:
         """Remove a token of any kind, and keep any token file from making it valid."""
@@ -223,12 +263,18 @@ class AuthState:
             return FULL_RIGHTS
         explicit = self._allowed_roles(principal)
         if principal.proof is Proof.TOKEN:
-            return self._token_rights(principal.name, explicit, principal.file_token)
+            return self._unless_inactive(self._token_rights(principal.name, explicit, principal.file_token))
         if principal.name in self.external_users:
             return f"the user '{principal.name}' must sign in through its identity provider"
         if principal.proof is Proof.CERTIFICATE:
             return self._user_rights(principal.name, explicit)
         return self._user_rights(principal.name, explicit, principal.password_revision)
+
+    def _unless_inactive(self, rights: Rights | str) -> Rights | str:
+        """Deny a token of a suspended or blocked user. Such a user has no other kind of credential."""
+        if isinstance(rights, str) or (state := self.state_of(rights.user)) == "active":
+            return rights
+        return f"the user '{rights.user}' {_INACTIVE[state]}"
 
     def _allowed_roles(self, principal: Principal) -> Container[str]:
         """Return the explicit roles that a credential has while its user has them."""
@@ -278,8 +324,8 @@ class AuthState:
         return self._find_token(digest) is not None
 
     def is_live(self, token: OwnToken) -> bool:
-        """Return False if a token has ended with one of its ancestors. Expiry does not count."""
-        return not isinstance(self._resolve(Principal(Proof.TOKEN, token.digest)), str)
+        """Return False if a token has ended with one of its ancestors. Expiry and suspension do not count."""
+        return not isinstance(self._token_rights(token.digest, ()), str)
 
     def ancestry(self, digest: str) -> list[str]:
         """Return a token's digest, that of its parent, and so on."""
@@ -336,6 +382,12 @@ class AuthState:
             tuple(self.external_users[name] for name in sorted(self.external_users)),
             self.strict_leases,
         )
+
+    def describe_people(self, revision: int) -> People:
+        """Return the records of feature level 6, as a result at the store's ``revision``."""
+        states = {name: self.state_of(name) for name in sorted(self.profiles) if self.state_of(name) != "active"}
+        restrictions = sorted(self.restrictions.records(), key=lambda each: each.person)
+        return People(revision, tuple(self.people()), states, tuple(restrictions))
 
     def canonical(self) -> bytes:
         """Hash the stored records. The result is equal on all replicas at the same position."""

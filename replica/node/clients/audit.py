@@ -37,9 +37,12 @@ class AuditLog:
 
     def record_applied(self, by: str, operation: kv.AnyOperation, result: kv.AnyResult, **names: str) -> None:
         """Log an operation that the state machine denied, or one that changes access control."""
-        roles = {}
+        details = {}
         if isinstance(operation, kv.WithRoles):
-            roles["roles"] = "all" if operation.roles is None else str(operation.roles)
+            details["roles"] = "all" if operation.roles is None else str(operation.roles)
+            operation = operation.operation
+        elif isinstance(operation, kv.WithProfile):
+            details = {"address": operation.address, "has_groups_claim": str(operation.has_groups_claim)}
             operation = operation.operation
         action = type(operation).__name__
         if isinstance(result, kv.Failed) and not result.code.startswith(kv.AuthFailure.PREFIX):
@@ -49,7 +52,7 @@ class AuditLog:
             return
         request = {name: str(value) for name, value in asdict(operation).items() if name != "password_hash"}
         outcome = f"refused: {result.message}" if isinstance(result, kv.Failed) else "done"
-        self._log().info("audit", action=action, by=by, **names, request=request | roles, outcome=outcome)
+        self._log().info("audit", action=action, by=by, **names, request=request | details, outcome=outcome)
 
     def _within_limit(self, outcome: str) -> bool:
         self.flush()

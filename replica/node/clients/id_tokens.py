@@ -1,10 +1,13 @@
 """Verifies the ID tokens of an OpenID provider (OpenID Connect Core 1.0, section 3.1.3.7). Needs the extra ``oidc``.
 
-Everything here blocks, and runs on one thread beside the event loop.
+It also fetches userinfo (section 5.3). Everything here blocks. `IdTokenVerifier.verify` runs on one thread beside the
+event loop, and alone changes the verifier. `IdTokenVerifier.fetch_userinfo` may run on any number of others.
 """
 
 from __future__ import annotations
 
+import base64
+import hashlib
 import json
 import math
 import ssl
@@ -41,7 +44,9 @@ FETCHES_MAX: Final = 3
 FETCH_WINDOW_S: Final = 10.0
 """The keys are fetched at most `FETCHES_MAX` times in this period, however many tokens name unknown keys."""
 
-FETCH_TIMEOUT_S: Final = 3.0
+FETCH_TIMEOUT_S: Final = 10.0
+"""For each request. A sign-in makes at most three: for the discovery document, the keys and userinfo."""
+
 DOCUMENT_BYTES_MAX: Final = 1 << 20
 HEADER_BYTES_MAX: Final = 16 << 10
 """Some providers put a certificate chain into the header."""
@@ -70,6 +75,7 @@ class IdTokenVerifier:
         self._keys_expire_at = -math.inf
         self._fetch_times: list[float] = []
         self._fetch_problem = ""
+        self._userinfo_url = ""
 
     def verify(self, id_token: str, nonce: str) -> dict[str, Any]:
         """Return a token's claims. Raises `Unauthenticated`, or `Unavailable` if the keys cannot be fetched."""
@@ -94,6 +100,29 @@ class IdTokenVerifier:
         if claims["iat"] < time.time() - TOKEN_AGE_MAX_S:
             raise Unauthenticated(f"the ID token was issued more than {TOKEN_AGE_MAX_S} s ago: sign in again")
         return claims
+
+    def fetch_userinfo(self, claims: dict[str, Any], access_token: str) -> dict[str, Any] | None:
+        """Return the provider's claims about the subject of a verified ID token; None if it has no userinfo endpoint.
+
+        The caller is not trusted to have sent the right access token. Raises `Unauthenticated` or `Unavailable`.
+        """
+        if not (url := self._userinfo_url):
+            return None
+        if "at_hash" in claims and str(claims["at_hash"]).rstrip("=") not in _hashes_of(access_token):
+            raise Unauthenticated("the access token was not issued with this ID token; nothing was changed")
+        try:
+            if not is_secure_url(url):
+                raise ValueError(f"{url!r} does not use HTTPS")
+            body = self._fetch(url, access_token).strip()
+            is_signed = body.startswith(b"eyJ")  # how base64 begins the JSON header of a JWT
+            userinfo = self._decode_with_any_key(body.decode()) if is_signed else json.loads(body)
+            subject = userinfo.get("sub")
+        except (OSError, *_MALFORMED) as error:
+            problem = f"the ID token lacks the claim {self._config.groups_claim!r}, and userinfo cannot be fetched"
+            raise Unavailable(f"{problem} ({str(error)[:300]}); nothing was changed: try again") from None
+        if subject != claims["sub"]:
+            raise Unauthenticated("the provider's userinfo is not about the ID token's subject; nothing was changed")
+        return dict(userinfo)
 
     def _decode(self, id_token: str) -> dict[str, Any]:
         if self._clock() < self._keys_expire_at:
@@ -136,11 +165,22 @@ class IdTokenVerifier:
                     keys.append(jwk.import_key(published))
         if not keys:
             raise ValueError(f"{discovery['jwks_uri']} lists no supported key")
+        self._userinfo_url = discovery.get("userinfo_endpoint") or ""
         return keys
 
     def _fetch_json(self, url: str) -> Any:
+        return json.loads(self._fetch(url))
+
+    def _fetch(self, url: str, access_token: str = "") -> bytes:
+        def authorize(request: requests.PreparedRequest) -> requests.PreparedRequest:
+            request.headers["Authorization"] = f"Bearer {access_token}"
+            return request
+
+        auth = authorize if access_token else None  # an entry in .netrc would replace a plain header
         trusted = self._config.authority or ssl.get_default_verify_paths().cafile or True
-        with requests.get(url, verify=trusted, timeout=FETCH_TIMEOUT_S, allow_redirects=False, stream=True) as response:
+        with requests.get(
+            url, auth=auth, verify=trusted, timeout=FETCH_TIMEOUT_S, allow_redirects=False, stream=True
+        ) as response:
             if response.status_code != 200:
                 raise ValueError(f"{url} answers with status {response.status_code}")
             body = bytearray()
@@ -148,4 +188,10 @@ class IdTokenVerifier:
                 body += chunk
                 if len(body) > DOCUMENT_BYTES_MAX:
                     raise ValueError(f"{url} has more than {DOCUMENT_BYTES_MAX} bytes")
-        return json.loads(body)
+        return bytes(body)
+
+
+def _hashes_of(access_token: str) -> list[str]:
+    """Return the values of the claim ``at_hash`` (section 3.1.3.6) for each hash function of `ALGORITHMS`."""
+    digests = (hashlib.new(name, access_token.encode()).digest() for name in ("sha256", "sha384", "sha512"))
+    return [base64.urlsafe_b64encode(digest[: len(digest) // 2]).decode().rstrip("=") for digest in digests]

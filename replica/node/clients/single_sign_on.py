@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import re
 import time
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from replica.client.errors import (
     AuthChangeFailed,
@@ -18,10 +19,12 @@ from replica.client.errors import (
     Unsupported,
 )
 from replica.kv import operations as kv
-from replica.kv.auth.records import EXTERNAL_NAME_CHARACTERS_MAX, SYSTEM_PRINCIPAL
+from replica.kv.auth.external_users import find_user, signing_in
+from replica.kv.auth.people import restriction_of
+from replica.kv.auth.records import SYSTEM_PRINCIPAL
 from replica.kv.auth.state import AuthState
 from replica.kv.batches import MalformedOperation, check_operation
-from replica.kv.features import LEVEL_5
+from replica.kv.features import LEVEL_5, LEVEL_6
 from replica.node.config.fields import OidcConfig
 from replica.node.config.group_rules import GroupRule
 from replica.node.peers.features import FeatureGate
@@ -31,11 +34,17 @@ from replica.teams import maintainer_role, team_of_role, team_roles
 from replica.wire import typed as wire
 
 from .access_control import AccessControl
+from .oidc_claims import Claims, merge_userinfo, read_address, read_groups, read_name
+
+T = TypeVar("T")
 
 ID_TOKEN_CHARACTERS_MAX: Final = 100_000
 
 WAITING_MAX: Final = 64
-"""ID tokens that wait to be verified. Anonymous clients can send them."""
+"""Sign-ins that wait for their verification or for userinfo. Anonymous clients can send them."""
+
+USERINFO_THREADS_MAX: Final = 16
+"""Each sign-in may ask for userinfo, and must not wait for the answers of the others."""
 
 _STATUSES: Final[dict[type[SynodError], Status]] = {
     InvalidArgument: Status.INVALID_ARGUMENT,
@@ -55,22 +64,22 @@ class SingleSignOn:
         self._rules = [GroupRule(text) for text in config.groups]
         self._waiting = 0
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="oidc")  # a slow provider must hold up no other work
+        self._userinfo_threads = ThreadPoolExecutor(USERINFO_THREADS_MAX, thread_name_prefix="userinfo")
         if config.issuer:
             from .id_tokens import IdTokenVerifier
 
             self._verifier = IdTokenVerifier(config)
 
     def close(self) -> None:
-        """Stop the thread."""
-        self._thread.shutdown(wait=False, cancel_futures=True)
+        """Stop the threads."""
+        for threads in (self._thread, self._userinfo_threads):
+            threads.shutdown(wait=False, cancel_futures=True)
 
     async def login(self, request: wire.LoginOidcRequest, caller: str) -> None:
         """Register the request's login token. ``caller`` names the client in the audit log. Raises `RpcError`."""
         try:
             await self._require_support()
-            claims = await self._verify(request)
-            await self._access.try_catch_up()  # a team may be new
-            await self._commit(self._to_operation(request, claims))
+            await self._sign_in(request)
         except SynodError as error:
             self._access.audit_log.record_denial(caller, "LoginOidc", error.reason)
             raise RpcError(_STATUSES.get(type(error), Status.UNAVAILABLE), error.reason) from None
@@ -85,69 +94,117 @@ class SingleSignOn:
         if not (self._access.required and self._access.replicated):
             raise Unsupported("single sign-on needs a cluster with users: run `synod auth enable`")
 
-    async def _verify(self, request: wire.LoginOidcRequest) -> dict[str, Any]:
-        if not (request.nonce and request.ttl_s > 0 and re.fullmatch("[0-9a-f]{64}", request.digest)):
-            raise InvalidArgument("a sign-in needs a nonce, and the login token's digest and lifetime")
-        if len(request.id_token) > ID_TOKEN_CHARACTERS_MAX:
-            raise Unauthenticated(f"the ID token has more than {ID_TOKEN_CHARACTERS_MAX} characters")
+    async def _sign_in(self, request: wire.LoginOidcRequest) -> None:
+        config = self._config
+        _check_request(request)
+        claims = await self._ask_provider(self._thread, self._verifier.verify, request.id_token, request.nonce)
+        searched = "the ID token"
+        if claims.get(config.groups_claim) is None and request.access_token:
+            fetch = self._verifier.fetch_userinfo
+            userinfo = await self._ask_provider(self._userinfo_threads, fetch, claims, request.access_token)
+            if userinfo is not None:
+                claims, searched = merge_userinfo(claims, userinfo), "the ID token or in userinfo"
+        groups = read_groups(claims, config.groups_claim, config.groups_field)
+        await self._access.try_catch_up()  # a team may be new
+        operation = self._to_operation(request, claims, groups)
+        await self._commit(operation)
+        if request.digest not in self._state.logins:
+            missing_claim = f"the provider sent no claim {config.groups_claim!r} in {searched}"
+            raise PermissionDenied(self._explain_refusal(operation, missing_claim if groups is None else ""))
+
+    async def _ask_provider(self, threads: ThreadPoolExecutor, function: Callable[..., T], *arguments: Any) -> T:
         if self._waiting >= WAITING_MAX:
             raise Unavailable(f"{WAITING_MAX} sign-ins are waiting at this replica: try again")
         self._waiting += 1
-        verified = asyncio.wrap_future(self._thread.submit(self._verifier.verify, request.id_token, request.nonce))
-        verified.add_done_callback(self._release)
-        return await asyncio.shield(verified)  # a cancelled call stays in the thread's queue, so it still counts
+        answer = asyncio.wrap_future(threads.submit(function, *arguments))
+        answer.add_done_callback(self._release)
+        return await asyncio.shield(answer)  # a cancelled call stays in the threads' queue, so it still counts
 
-    def _release(self, verified: asyncio.Future[dict[str, Any]]) -> None:
+    def _release(self, answer: asyncio.Future[Any]) -> None:
         self._waiting -= 1
-        if not verified.cancelled():
-            verified.exception()  # its caller may be gone
+        if not answer.cancelled():
+            answer.exception()  # its caller may be gone
 
-    def _to_operation(self, request: wire.LoginOidcRequest, claims: dict[str, Any]) -> kv.AddExternalLogin:
+    def _to_operation(
+        self, request: wire.LoginOidcRequest, claims: Claims, groups: list[str] | None
+    ) -> kv.AddExternalLogin | kv.WithProfile:
         config, now = self._config, time.time()
-        groups = _groups_in(claims, config.groups_claim)
-        operation = kv.AddExternalLogin(
+        sign_in = kv.AddExternalLogin(
             digest=request.digest,
             expires_at=now + min(request.ttl_s, config.roles_ttl_s),
             issuer=config.issuer,
             subject=claims["sub"],
-            name=_name_in(claims, config.name_claim),
-            roles=self._roles_of(groups),
+            name=read_name(claims, config.name_claim),
+            roles=self._roles_of(groups or []),
             roles_expire_at=now + config.roles_ttl_s,
             token_id=hash_token(request.id_token.rpartition(".")[0])[:16],  # a signature has several valid forms
             issued_at=float(claims["iat"]),
             now=now,
         )
         try:
-            check_operation(operation)
+            check_operation(sign_in)
         except (MalformedOperation, UnicodeEncodeError) as error:
             raise Unauthenticated(f"the ID token's claims cannot be recorded: {error}") from None
-        return operation
+        if self._features.level < LEVEL_6:
+            return sign_in
+        return kv.WithProfile(sign_in, read_address(claims), has_groups_claim=groups is not None)
 
     def _roles_of(self, groups: list[str]) -> tuple[str, ...]:
         """People may be able to name groups, so a wildcard gives no role that is only named like a team's."""
-        state = self._access.state
-        assert state is not None
+        state = self._state
         roles: set[str] = set()
         for rule in self._rules:
             named = (role for group in groups for role in rule.roles_of(group))
             roles.update(role for role in named if not rule.has_wildcard or _is_team_role(state, role))
         return tuple(sorted(roles))
 
-    async def _commit(self, operation: kv.AddExternalLogin) -> None:
-        access = self._access
-        assert access.cluster is not None
+    async def _commit(self, operation: kv.AddExternalLogin | kv.WithProfile) -> None:
+        """Apply a sign-in. One that admits no person may still change the state, so that is read afterwards."""
+        assert self._access.cluster is not None
         try:
-            await access.cluster.apply(kv.OnBehalf(SYSTEM_PRINCIPAL, operation))
+            await self._access.cluster.apply(kv.OnBehalf(SYSTEM_PRINCIPAL, operation))
         except AuthChangeFailed as error:
             if error.code == kv.AuthFailure.TOKEN_REVOKED:
                 raise Unauthenticated(f"{error.reason}: sign in again") from None
             if error.code != kv.AuthFailure.ROLE_NOT_GRANTED:
                 raise PermissionDenied(error.reason) from None
-        if access.state is None or operation.digest not in access.state.logins:
-            raise PermissionDenied(
-                f"{operation.name} is in no group that security.oidc.groups maps to an existing team or role (by the "
-                f"ID token's claim {self._config.groups_claim!r}): ask an administrator"
+
+    def _explain_refusal(self, request: kv.AddExternalLogin | kv.WithProfile, missing_claim: str) -> str:
+        """Return why a sign-in got no login, and what became of the person's tokens."""
+        state, sign_in = self._state, request.operation if isinstance(request, kv.WithProfile) else request
+        known = find_user(state, sign_in.issuer, sign_in.subject)
+        restriction = restriction_of(signing_in(state, request, known), state.restrictions.records())
+        if restriction.blocked:
+            return "an administrator has blocked this person"
+        if missing_claim and known is None:
+            return f"{missing_claim}: ask an administrator"
+        if missing_claim and isinstance(request, kv.WithProfile):
+            return (
+                f"{missing_claim}. The roles and tokens of {sign_in.name} are suspended until a sign-in with groups: "
+                "try again later, or ask an administrator"
             )
+        if missing_claim:
+            return f"{missing_claim}. The tokens of {sign_in.name} have ended; feature level 6 would only suspend them"
+        if removed := sorted(set(restriction.removed_roles).intersection(sign_in.roles)):
+            return f"an administrator has removed {', '.join(removed)} from {sign_in.name}, who has no other role"
+        return (
+            f"{sign_in.name} is in no group that security.oidc.groups maps to an existing team or role (by the claim "
+            f"{self._config.groups_claim!r}): ask an administrator"
+        )
+
+    @property
+    def _state(self) -> AuthState:
+        assert self._access.state is not None  # `_require_support` has checked it
+        return self._access.state
+
+
+def _check_request(request: wire.LoginOidcRequest) -> None:
+    if not (request.nonce and request.ttl_s > 0 and re.fullmatch("[0-9a-f]{64}", request.digest)):
+        raise InvalidArgument("a sign-in needs a nonce, and the login token's digest and lifetime")
+    if max(len(request.id_token), len(request.access_token)) > ID_TOKEN_CHARACTERS_MAX:
+        raise Unauthenticated(f"the ID token or the access token has more than {ID_TOKEN_CHARACTERS_MAX} characters")
+    if not (request.access_token.isascii() and request.access_token.isprintable()):  # it goes into a header
+        raise InvalidArgument("an access token is printable ASCII text")
 
 
 def _is_team_role(state: AuthState, role: str) -> bool:
@@ -155,31 +212,3 @@ def _is_team_role(state: AuthState, role: str) -> bool:
     if role == maintainer_role(team) and role not in state.explicit_roles:
         return False
     return any(team_of_role(state.roles[name]) for name in team_roles(team) if name in state.roles)
-
-
-def _verified_claim(claims: dict[str, Any], claim: str) -> Any:
-    """Return a claim, or None for an address that the provider marks as unverified."""
-    if claim == "email" and claims.get("email_verified") in (False, "false"):
-        return None
-    return claims.get(claim)
-
-
-def _groups_in(claims: dict[str, Any], claim: str) -> list[str]:
-    groups, distributed = _verified_claim(claims, claim), claims.get("_claim_names")
-    if groups is None and isinstance(distributed, dict) and claim in distributed:
-        raise PermissionDenied(
-            f"the provider left the claim {claim!r} out of the ID token, as it does for too many groups. Nothing was "
-            "changed: ask its administrator to send only this application's groups"
-        )
-    if not isinstance(groups, list):
-        groups = [groups]  # some providers give a single group as a string
-    return [group for group in groups if isinstance(group, str)]
-
-
-def _name_in(claims: dict[str, Any], claim: str) -> str:
-    """Return a readable name. It identifies no user, but an unverified address could mislead readers of audit logs."""
-    for candidate in (claim, "preferred_username", "sub"):
-        name = _verified_claim(claims, candidate)
-        if isinstance(name, str) and name and name.isprintable():
-            return name[:EXTERNAL_NAME_CHARACTERS_MAX]
-    return "user"

@@ -73,11 +73,13 @@ class OidcConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     any team's name. In flags and variables: separated by commas, or as a JSON array.
     """
     groups_claim: str = "groups"
-    """The ID token's claim that lists the groups."""
+    """The claim that lists the groups, in the ID token or else at the provider's userinfo endpoint."""
     name_claim: str = "email"
     """The claim that names a new user. Without it, ``preferred_username`` or ``sub`` does."""
     roles_ttl_s: float = 30 * 86_400.0
     """How long a user's roles and tokens last after its latest sign-in."""
+    groups_field: str = "name"
+    """Where the provider gives each group as an object: the field that the rules match."""
 
 
 class SecurityConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

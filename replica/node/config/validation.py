@@ -182,7 +182,7 @@ def _check_oidc(oidc: OidcConfig) -> None:
         return
     if not is_secure_url(oidc.issuer) or len(oidc.issuer) > 255:
         raise ConfigurationError(f"security.oidc.issuer: {oidc.issuer!r} is not an HTTPS URL of up to 255 characters")
-    for name in ("client_id", "groups", "groups_claim"):
+    for name in ("client_id", "groups", "groups_claim", "groups_field"):
         if not getattr(oidc, name):
             raise ConfigurationError(f"security.oidc.{name}: is required with security.oidc.issuer")
     if not 1 <= oidc.roles_ttl_s <= 366 * 86_400:

@@ -24,7 +24,7 @@ from replica.kv.export import (
     system_keys,
     tombstone,
 )
-from replica.kv.features import LEVEL_5
+from replica.kv.features import LEVEL_5, LEVEL_6
 from replica.kv.machine import StateMachine
 from replica.kv.objects import AtomicRegisters, PlainRegisters
 from replica.kv.store import Reader, Store
@@ -105,7 +105,10 @@ def _complete_header(header: BackupHeader, machine: StateMachine) -> BackupHeade
 
 def _version_for(records: tuple[StateRecord, ...]) -> int:
     """Return the earliest backup format whose readers understand these settings."""
-    if settings_level(records) >= LEVEL_5:
+    level = settings_level(records)
+    if level >= LEVEL_6:
+        return 4
+    if level >= LEVEL_5:
         return 3
     return 2 if records else 1
 

@@ -35,9 +35,10 @@ from replica.storage.errors import StorageError
 
 from .frames import FrameReader, frame, open_private
 
-BACKUP_VERSION: Final = 3
+BACKUP_VERSION: Final = 4
 """Format 2 adds `BackupHeader.records` and `BackupHeader.per_key`. A backup without them has format 1, which earlier
 releases restore. Format 3 marks records of feature level 5: a release that ignored them would widen tokens' rights.
+Format 4 marks those of level 6: such a release would admit people who are blocked or suspended.
 """
 
 FRAME_BYTES: Final = 256 << 10

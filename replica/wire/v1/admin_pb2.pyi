@@ -267,16 +267,18 @@ class GetArtifactRootReply(_message.Message):
     def __init__(self, root: _Optional[str] = ..., consoles: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class LoginOidcRequest(_message.Message):
-    __slots__ = ("id_token", "nonce", "digest", "ttl_s")
+    __slots__ = ("id_token", "nonce", "digest", "ttl_s", "access_token")
     ID_TOKEN_FIELD_NUMBER: _ClassVar[int]
     NONCE_FIELD_NUMBER: _ClassVar[int]
     DIGEST_FIELD_NUMBER: _ClassVar[int]
     TTL_S_FIELD_NUMBER: _ClassVar[int]
+    ACCESS_TOKEN_FIELD_NUMBER: _ClassVar[int]
     id_token: str
     nonce: str
     digest: str
     ttl_s: float
-    def __init__(self, id_token: _Optional[str] = ..., nonce: _Optional[str] = ..., digest: _Optional[str] = ..., ttl_s: _Optional[float] = ...) -> None: ...
+    access_token: str
+    def __init__(self, id_token: _Optional[str] = ..., nonce: _Optional[str] = ..., digest: _Optional[str] = ..., ttl_s: _Optional[float] = ..., access_token: _Optional[str] = ...) -> None: ...
 
 class LoginOidcReply(_message.Message):
     __slots__ = ()

@@ -31,6 +31,8 @@ CREDENTIALS = {
     "expired token": OPEN,
     "revoked file token": OPEN,
     "wrong password": OPEN,
+    "blocked person's token": OPEN,
+    "suspended person's token": OPEN,
     "user of other keys": ANY | LEASES,
     "member of another team": ANY | LEASES,
     "reading user": ANY | READ | LEASES,
@@ -52,6 +54,8 @@ KEY, LEASE = b"md/~key", 7
 """The lease holds a key under ``md/``."""
 
 PIN = b".synod-protected/teams/ours/md/~key"
+
+_SIGN_IN = kv.AddExternalLogin("7" * 64, 1.0, "issuer", "subject", "x", (), 1.0, "id", 1.0, 1.0)
 
 OPERATIONS = [
     *((READ, read) for read in (kv.Get(PIN), kv.Range(PIN, PIN + b"z"))),
@@ -82,7 +86,8 @@ OPERATIONS = [
             *(kv.RevokeRole("x", "x"), kv.DeleteRole("x"), kv.DeleteUser("x")),
             *(kv.AddExplicitRole("y"), kv.WithRoles(kv.AddToken(Token("x", "6" * 64)), None)),
             *(kv.DescribeAuthDetails(), kv.SetStrictLeases(strict=False)),
-            kv.AddExternalLogin("7" * 64, 1.0, "issuer", "subject", "x", (), 1.0, "id", 1.0, 1.0),
+            *(_SIGN_IN, kv.WithProfile(_SIGN_IN, "", True), kv.DescribePeople()),
+            *(kv.SetBlocked("x", True), kv.SetRolesRemoved("x", ("x",), True)),
             *(kv.AddToken(Token("x", "2" * 64)), kv.RevokeToken("2" * 64), kv.DisableAuth(), kv.EnableAuth()),
         )
     ),

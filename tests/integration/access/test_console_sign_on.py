@@ -131,6 +131,7 @@ async def test_a_misconfiguration_is_named_and_its_repair_needs_no_restart(site,
         ({"oidc_client_id": ""}, "needs both"),
         ({"oidc_issuer": "http://id.test"}, "https"),
         ({"oidc_scopes": "openid,email"}, "with spaces"),
+        ({"oidc_client_auth": "post"}, "must be one of"),
         ({"oidc_client_secret_file": "absent"}, "cannot read"),
         ({"oidc_ca_file": __file__}, "no certificate"),
         ({"public_ca_file": "absent"}, "cannot read"),
@@ -142,3 +143,42 @@ def test_unusable_settings_are_refused_at_the_start(settings, message):
     valid = {"endpoints": "memory:", "oidc_issuer": "https://id.test", "oidc_client_id": "synod"}
     with pytest.raises(InvalidArgument, match=message):
         create_app(Settings(**valid | settings))
+
+
+@pytest.mark.parametrize("decodes", [True, False])
+async def test_a_secret_with_reserved_characters_works_whether_or_not_the_provider_decodes_it(
+    site, provider, tmp_path, decodes
+):
+    provider.client_secret, provider.decodes_secret = "a+b/c%41 d=", decodes
+    (tmp_path / "client.secret").write_text(provider.client_secret)
+    async with site.console() as client:
+        for _ in range(2):
+            assert (await provider.sign_in(client, "1")).is_redirect
+        assert provider.requests.count("/oauth2/token") == (2 if decodes else 3)
+        provider.client_secret = "another"
+        assert "invalid_client" in problem_of(await provider.sign_in(client, "1"))
+
+
+async def test_the_secret_can_be_forced_into_the_body(site, provider):
+    provider.auth_methods = {"client_secret_post"}
+    async with site.console() as client:
+        assert "--oidc-client-auth client_secret_post" in problem_of(await provider.sign_in(client, "1"))
+    async with site.console(oidc_client_auth="client_secret_post") as client:
+        assert (await provider.sign_in(client, "1")).is_redirect
+
+
+async def test_a_sign_in_outlasts_the_timeout_of_pages_when_the_provider_is_slow(site, provider):
+    provider.wrong_claims, provider.delays_s = {"groups": None}, {"/userinfo": 4.0}
+    async with site.console(timeout_s=3) as client:
+        tokens = await asyncio.to_thread(provider.tokens, "1")
+        login = await client.app.state.callers.login_oidc(tokens["id_token"], "nonce", 600, tokens["access_token"])
+    assert await access_of(site, login) == "maintain"
+
+
+async def test_the_account_page_warns_of_a_short_password(site):
+    async with site.console() as client:
+        await post_form(client, "/sign-in", {"user": "ann", "password": "secret"})
+        for old, new, warns in (("secret", "1234567", True), ("1234567", "12345678", False)):
+            changed = await post_form(client, "/account/password", {"password": old, "new": new, "repeated": new})
+            page = await client.get(changed.headers["location"])
+            assert ("is changed" in page.text, 'id="short-password"' in page.text) == (True, warns)

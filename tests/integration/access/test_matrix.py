@@ -19,7 +19,7 @@ from replica.console.artifacts.root import ArtifactRoot
 from replica.console.artifacts.tree import RunTrees
 from replica.console.mlflow.api import MlflowApi
 from replica.kv import operations as kv
-from replica.kv.auth.records import Token
+from replica.kv.auth.records import SYSTEM_PRINCIPAL, Token
 from replica.metadata import AsyncMetadata
 from replica.metadata.model import FILE_TYPE
 from replica.node.availability import Condition
@@ -51,7 +51,10 @@ ALLOWED, DENIED, UNAUTHENTICATED = "allowed", "denied", "unauthenticated"
 BEARERS = {"unknown token", "revoked file token", "member of another team", "reading user"}
 """These also request the pages with a header instead of a cookie."""
 
-REFUSED_ALIKE = {"expired token", "revoked file token", "wrong password", "user of other keys"}
+REFUSED_ALIKE = {
+    *("expired token", "revoked file token", "wrong password", "user of other keys"),
+    *("blocked person's token", "suspended person's token"),
+}
 """The console refuses these before any handler runs, as it does an unknown token or a member of another team.
 
 Each refusal costs a TLS handshake, so short sweeps send these to only a part of MLflow's routes.
@@ -74,6 +77,14 @@ class Site:
     def connect(self, token, certificate="stranger"):
         return connect_async(self.address, token=token, timeout_s=60, **self.tls_options(certificate))
 
+    async def sign_on(self, name, now, *, has_groups_claim):
+        """Apply a sign-in as the replica does after it has verified an ID token."""
+        login = kv.AddExternalLogin(
+            hash_token(f"{name}{now}"), 1e10, "idp", name, name, ("owner",), 1e10, "id", now, now
+        )
+        operation = kv.WithProfile(login, "", has_groups_claim)
+        await self.node.engine.access.cluster.apply(kv.OnBehalf(SYSTEM_PRINCIPAL, operation))
+
     async def create_credentials(self, admin):
         self.admin, auth = admin, admin.auth
         for user in ("root readwrite md/", "owner readwrite md/", "reader read md/", "other readwrite other/"):
@@ -91,7 +102,14 @@ class Site:
         await auth.enable()
         await auth.revoke_token("revoked")
         await auth.import_token(Token("expired", hash_token("expired"), "admin", expires_at=1.0))
+        for name in ("blocked", "suspended"):
+            await self.sign_on(name, 1, has_groups_claim=True)
+        blocked, suspended = [await auth.create_token(name, user=f"sso:{name}") for name in ("blocked", "suspended")]
+        await auth.block("sso:blocked")
+        await self.sign_on("suspended", 2, has_groups_claim=False)
         self.tokens = {
+            "blocked person's token": blocked,
+            "suspended person's token": suspended,
             "certificate without a user": "",
             "unknown token": "unknown",
             "expired token": "expired",

@@ -10,10 +10,11 @@ from contextlib import asynccontextmanager
 import pytest
 from joserfc import jwk, jwt
 
-from replica.client import PermissionDenied, Unauthenticated, Unavailable, Unsupported, connect_async
+from replica.client import InvalidArgument, PermissionDenied, Unauthenticated, Unavailable, Unsupported, connect_async
 from replica.gateways.etcd import admission
 from replica.node.availability import Condition
 from replica.node.clients import id_tokens, single_sign_on
+from replica.node.clients.oidc_claims import read_groups
 from replica.node.config.fields import OidcConfig
 from replica.rpc import Channel, Status
 from replica.wire.etcd import rpc_pb2 as pb
@@ -36,6 +37,7 @@ def running_provider(tmp_path_factory):
 def provider(running_provider):
     provider = running_provider
     provider.wrong_claims, provider.metadata, provider.wrong_signature, provider.is_down = {}, {}, False, False
+    provider.wrong_userinfo, provider.signs_userinfo, provider.failing_paths = {}, False, set()
     provider.set_user("1", email="eve@example.org", groups=["staff", "root", "cn=vision,ou=leads"])
     provider.requests.clear()
     return provider
@@ -147,11 +149,11 @@ async def secured(tmp_path, provider, count=1, groups=RULES, **oidc):
         yield cluster
 
 
-async def sign_in(cluster, id_token):
+async def sign_in(cluster, id_token, access_token=""):
     node = min(cluster.running.values(), key=lambda node: node.engine.is_leader())
     await eventually(lambda: Condition.ISOLATED not in node.engine.availability, "contact")
     async with connect_async(f"127.0.0.1:{node.client_port}", timeout_s=60) as store:
-        return await store.auth.login_oidc(id_token, nonce="nonce")
+        return await store.auth.login_oidc(id_token, nonce="nonce", access_token=access_token)
 
 
 @pytest.mark.heavy
@@ -271,3 +273,90 @@ async def test_a_provider_that_hangs_or_fails_delays_only_sign_ins(tmp_path, pro
             await first
         provider.is_down = False
         await sign_in(cluster, id_token)
+
+
+async def sign_in_with_both(cluster, provider, subject="1"):
+    tokens = provider.tokens(subject)
+    return await sign_in(cluster, tokens["id_token"], tokens["access_token"])
+
+
+async def test_userinfo_is_asked_only_if_the_id_token_lacks_the_groups(tmp_path, provider):
+    async with secured(tmp_path, provider) as cluster:
+        await sign_in_with_both(cluster, provider)
+        assert "/userinfo" not in provider.requests
+        provider.wrong_claims = {"groups": None, "email": None}
+        for subject, provider.signs_userinfo in (("json", False), ("jwt", True)):
+            provider.set_user(subject, email=f"{subject}@example.org", groups=[{"id": 7, "name": "staff"}])
+            async with client(cluster, token=await sign_in_with_both(cluster, provider, subject)) as store:
+                account = await store.auth.account()
+            assert (account.user, account.roles) == (f"sso:{subject}@example.org", ("app",))
+
+
+async def test_userinfo_that_fails_or_is_about_another_person_changes_nothing(tmp_path, provider):
+    async with secured(tmp_path, provider) as cluster:
+        await sign_in_with_both(cluster, provider)
+        before = state_of(cluster.running[1]).auth.canonical()
+        provider.set_user("2", groups=["staff"])
+        others = provider.tokens("2")["access_token"]
+
+        provider.wrong_claims = {"groups": None}
+        with pytest.raises(Unauthenticated, match="not issued with this ID token"):
+            await sign_in(cluster, provider.id_token("1"), others)
+        provider.wrong_claims = {"groups": None, "at_hash": None}
+        with pytest.raises(Unauthenticated, match="not about the ID token's subject"):
+            await sign_in(cluster, provider.id_token("1"), others)
+        with pytest.raises(Unavailable, match="status 40"):
+            await sign_in(cluster, provider.id_token("1"), "unknown")
+        with pytest.raises(InvalidArgument, match="printable"):
+            await sign_in(cluster, provider.id_token("1"), "two\nlines")
+        provider.wrong_userinfo = {"groups": [{"id": "7", "path": "/staff"}]}
+        with pytest.raises(PermissionDenied, match=r"groups_field to one of \['id', 'path'\]"):
+            await sign_in_with_both(cluster, provider)
+        provider.failing_paths = {"/userinfo"}
+        with pytest.raises(Unavailable, match=r"userinfo cannot be fetched .*status 503"):
+            await sign_in_with_both(cluster, provider)
+        assert state_of(cluster.running[1]).auth.canonical() == before
+
+
+def test_an_access_token_is_sent_only_over_https(provider):
+    provider.metadata, verifier = {"userinfo_endpoint": "ftp://127.0.0.1/userinfo"}, verifier_of(provider)
+    tokens = provider.tokens("1")
+    with pytest.raises(Unavailable, match="does not use HTTPS"):
+        verifier.fetch_userinfo(verifier.verify(tokens["id_token"], "nonce"), tokens["access_token"])
+
+
+async def test_sign_ins_wait_for_userinfo_side_by_side(tmp_path, provider, monkeypatch):
+    fetch, everybody = id_tokens.IdTokenVerifier.fetch_userinfo, threading.Barrier(3, timeout=60)
+
+    def fetch_together(*arguments):
+        everybody.wait()
+        return fetch(*arguments)
+
+    monkeypatch.setattr(id_tokens.IdTokenVerifier, "fetch_userinfo", fetch_together)
+    provider.wrong_claims = {"groups": None}
+    for subject in "abc":
+        provider.set_user(subject, groups=["staff"])
+    async with secured(tmp_path, provider) as cluster:
+        assert all(await asyncio.gather(*(sign_in_with_both(cluster, provider, subject) for subject in "abc")))
+
+
+@pytest.mark.parametrize(
+    ("claim", "groups"),
+    [
+        (None, None),
+        ([], []),
+        ("staff", ["staff"]),
+        (["staff", None, 7, True], ["staff", "7"]),
+        ([{"name": "staff", "id": "1"}, {"id": "2"}], ["staff"]),
+        ({"name": "staff"}, ["staff"]),
+        ({"staff": {"1": "example.org"}}, ["staff"]),
+    ],
+)
+def test_groups_are_read_in_the_forms_that_providers_use(claim, groups):
+    assert read_groups({"groups": claim}, "groups", "name") == groups
+
+
+@pytest.mark.parametrize("claim", [True, [["staff"]], [{"id": "1"}], {"staff": False}])
+def test_groups_in_another_form_are_not_taken_for_none(claim):
+    with pytest.raises(PermissionDenied, match="Nothing was changed"):
+        read_groups({"groups": claim}, "groups", "name")

@@ -132,6 +132,14 @@ async def check_lines(page, home, synod_lines, mlflow_lines):
     assert "synod-ca.pem" in listed.split()
 
 
+async def check_block(site, page):
+    await site.admin.auth.block("ada@example.org")
+    await page.open("/account")
+    await sign_in(page)
+    await page.wait(f"{PROBLEM}?.includes('has blocked')", "the refusal")
+    await screenshot(page, "blocked")
+
+
 async def check_local_user(page):
     await page.type("[name=user]", "ann")
     await page.type("[name=password]", "secret\n")
@@ -139,6 +147,7 @@ async def check_local_user(page):
     for name, text in (("password", "secret"), ("new", "her own"), ("repeated", "her own\n")):
         await page.type(f"#password [name={name}]", text)
     await page.wait("document.body.innerText.includes('Your password is changed')", "the new password")
+    assert "fewer than 8 characters" in await page.evaluate(PROBLEM)
     await screenshot(page, "local-user")
 
 
@@ -148,6 +157,7 @@ async def test_a_new_person_signs_in_and_connects_both_clients(tmp_path):
         async with deployment(tmp_path, provider) as (site, page):
             await check_refusals(site, page, provider)
 
+            provider.wrong_claims = {"groups": None, "email": None}  # from here on, only userinfo has them
             await page.open("/t/vision/account")
             await sign_in(page)
             assert await page.wait(f"{PROBLEM} || {USER}", "signed in") == "sso:ada@example.org"
@@ -168,6 +178,7 @@ async def test_a_new_person_signs_in_and_connects_both_clients(tmp_path):
             await check_lines(page, tmp_path, *lines)
 
             provider.rotate_key()
+            assert "/userinfo" in provider.requests
             await page.open("/account")
             await sign_in(page)
             assert await page.wait(f"{PROBLEM} || {USER}", "signed in") == "sso:ada@example.org"
@@ -175,7 +186,7 @@ async def test_a_new_person_signs_in_and_connects_both_clients(tmp_path):
             await page.click("#tokens button")
             await page.wait("document.body.innerText.includes('You have no tokens')", "the revocation")
             assert await access_of(site, token) == "invalid"
-            await sign_out(page)
+            await check_block(site, page)
 
             provider.is_down = True
             await check_local_user(page)

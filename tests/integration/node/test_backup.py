@@ -15,7 +15,7 @@ from replica.backup.offline import back_up_directory
 from replica.backup.restore import restore_replica
 from replica.backup.summary import requires_login
 from replica.cli import main
-from replica.client import MaybeCommitted, connect_async
+from replica.client import MaybeCommitted, Unauthenticated, connect_async
 from replica.kv.export import Entry
 from replica.kv.history_origin import REVISION_GAP
 from replica.kv.operations import KeyValue
@@ -290,6 +290,26 @@ async def test_the_sample_of_format_3_keeps_the_limits_of_tokens_through_another
         await synod("backup", str(tmp_path / "again"), "--endpoints", url_of(cluster), "--token=operator")
     with BackupReader(sample) as first, BackupReader(tmp_path / "again") as second:
         assert (second.header.version, second.header.records) == (3, first.header.records)
+
+
+async def test_the_sample_of_format_4_keeps_people_out_through_another_backup(tmp_path):
+    sample = Path(__file__).parents[2] / "formats" / "backup-4.synod"
+    async with nodes(tmp_path, 1, protocol__name="null") as cluster:
+        restore_replica(sample, cluster.config(1))
+        await cluster.start()
+        async with connect_async(url_of(cluster), token="suspended", timeout_s=30) as store:
+            with pytest.raises(Unauthenticated, match="is suspended"):
+                await store.get("key")
+        listed = await synod("user", "restrictions", "--endpoints", url_of(cluster), "--token=operator")
+        assert listed.stdout.splitlines() == [
+            "sso:ada@example.org (1 at idp; ada@example.org): blocked",
+            "sso:eve@example.org (2 at idp; eve@example.org): without lead",
+        ]
+        listed = await synod("user", "list", "--endpoints", url_of(cluster), "--token=operator")
+        assert "sso:local is a local user" in listed.stderr
+        await synod("backup", str(tmp_path / "again"), "--endpoints", url_of(cluster), "--token=operator")
+    with BackupReader(sample) as first, BackupReader(tmp_path / "again") as second:
+        assert (second.header.version, second.header.records) == (4, first.header.records)
 
 
 @pytest.mark.parametrize("protocol", [pytest.param("raft", marks=pytest.mark.heavy), slow("wpaxos"), slow("abd")])

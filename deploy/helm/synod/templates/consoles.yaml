@@ -36,7 +36,7 @@ args:
   {{- end }}
   {{- if (.Values.oidc).issuer }}
   {{- $oidc := .Values.oidc }}
-  {{- range $flag, $value := dict "issuer" $oidc.issuer "client-id" $oidc.clientId "ca-file" $oidc.caFile "scopes" (join " " $oidc.scopes) }}
+  {{- range $flag, $value := dict "issuer" $oidc.issuer "client-id" $oidc.clientId "client-auth" $oidc.clientAuth "ca-file" $oidc.caFile "scopes" (join " " $oidc.scopes) }}
   {{- if $value }}
   - {{ printf "--oidc-%s=%s" $flag $value | quote }}
   {{- end }}

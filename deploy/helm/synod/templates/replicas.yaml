@@ -120,7 +120,7 @@ spec:
           {{- end }}
           {{- if (.Values.oidc).issuer }}
           {{- range $key, $field := dict "issuer" "issuer" "clientId" "client_id" "groups" "groups" "caFile" "authority"
-            "nameClaim" "name_claim" "groupsClaim" "groups_claim" "rolesTtlSeconds" "roles_ttl_s" }}
+            "nameClaim" "name_claim" "groupsClaim" "groups_claim" "groupsField" "groups_field" "rolesTtlSeconds" "roles_ttl_s" }}
           {{- with get $.Values.oidc $key }}{{ $_ := set $settings (print "security.oidc." $field) . }}{{ end }}
           {{- end }}
           {{- end }}
