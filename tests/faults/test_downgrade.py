@@ -6,9 +6,11 @@ import time
 from contextlib import suppress
 
 import pytest
+import tomli_w
 from click.testing import CliRunner
 
 from deploy import Cluster, ClusterError, admin
+from deploy.node_config import render
 from deploy.upgrade_cli import upgrade
 from replica.cli import main
 from replica.client import PermissionDenied, Unauthenticated, Unsupported, connect
@@ -276,12 +278,16 @@ def provider(tmp_path):
 def test_replicas_of_0_6_0_keep_the_same_people_until_level_6(tmp_path, monkeypatch, provider):
     sources, ada = released_sources(tmp_path / "sources", LAST_AT_LEVEL_5), "sso:ada@example.org"
     oidc = {"issuer": provider.issuer, "client_id": CLIENT_ID, "authority": provider.ca_file}
-    oidc["groups"] = "{team}={team}:writer"
-    settings = [f"--set=security.oidc.{name}={value}" for name, value in oidc.items()]
-    run_cli(sources, "cluster", "up", "--folder", tmp_path / "cluster", "--base-port", "0", *settings)
+    section = tomli_w.dumps({"security": {"oidc": oidc | {"groups": ["{team}={team}:writer"]}}})
+    monkeypatch.setattr("deploy.drivers.process.render", lambda *args, **kwargs: render(*args, **kwargs) + section)
+    with using_release(sources):
+        invoke(main, "cluster", "up", "--folder", tmp_path / "cluster", "--base-port", "0")
     cluster = Cluster.open(tmp_path / "cluster")
     endpoints = ",".join(cluster.endpoints)
     target = "--endpoints", endpoints, "--timeout", 60
+
+    def as_operator():
+        return connect(endpoints, token=os.environ["SYNOD_TOKEN"], timeout_s=60)
 
     def sign_in():
         with connect(endpoints, token="", timeout_s=60) as store:
@@ -295,7 +301,7 @@ def test_replicas_of_0_6_0_keep_the_same_people_until_level_6(tmp_path, monkeypa
         assert "undo this at the next sign-in" in invoke(main, "team", "remove-member", "vision", ada, *target)
         assert roles_of(sign_in()) == ("speech-write", "vision-write")
         assert ada in invoke(main, "user", "list", *target)
-        with connect(endpoints, timeout_s=60) as store, pytest.raises(Unsupported):
+        with as_operator() as store, pytest.raises(Unsupported):
             store.auth.block(ada)
         wait_until(states_are_equal)
 
@@ -336,7 +342,7 @@ def test_replicas_of_0_6_0_keep_the_same_people_until_level_6(tmp_path, monkeypa
         cluster.restart(1, timeout_s=120)
         wait_until(lambda: has_level(SUPPORTED_LEVEL))
         assert formats(cluster) == {FORMAT_VERSION}
-        with connect(endpoints, timeout_s=60) as store:
+        with as_operator() as store:
             wait_until(lambda: store.auth.whoami().feature_level == SUPPORTED_LEVEL)
         assert "sso:local" in run_cli(sources, "user", "list", *target)
 
