@@ -326,10 +326,10 @@ def test_an_access_token_is_sent_only_over_https(provider):
 
 
 async def test_sign_ins_wait_for_userinfo_side_by_side(tmp_path, provider, monkeypatch):
-    fetch, everybody = id_tokens.IdTokenVerifier.fetch_userinfo, threading.Barrier(3, timeout=60)
+    fetch, barrier = id_tokens.IdTokenVerifier.fetch_userinfo, threading.Barrier(3, timeout=60)
 
     def fetch_together(*arguments):
-        everybody.wait()
+        barrier.wait()
         return fetch(*arguments)
 
     monkeypatch.setattr(id_tokens.IdTokenVerifier, "fetch_userinfo", fetch_together)

@@ -106,7 +106,7 @@ def test_an_address_is_blocked_before_its_first_sign_in_and_in_the_names_of_leve
     site.admin(kv.SetBlocked("Eve@Example.org", True), kv.SetBlocked("sso:new@example.org", True))
     assert [site.put(each) for each in earlier] == [UNKNOWN] * 2
     assert site.sign_in(subject="3", address="new@example.org") is None
-    for name in ("ada", "sso:nobody"):
+    for name in ("ada", "sso:unknown"):
         assert site.admin(kv.SetBlocked(name, True)) == AuthFailure.USER_UNKNOWN
 
 
