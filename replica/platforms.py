@@ -37,9 +37,11 @@ _UNSUPPORTED: Final = frozenset({errno.ENOTSUP, errno.ENOTTY, errno.EINVAL})
 """Errors of file systems without a full flush, such as network ones; plain ``fsync`` is the fallback."""
 
 KEPT_BYTES: Final = 32 << 20
+SPARINGLY_KEPT_BYTES: Final = 1 << 20
 
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
+_M_ARENA_MAX: Final = -8
 
 
 def flush(descriptor: int) -> None:
@@ -70,19 +72,23 @@ def forget_cached(descriptor: int) -> None:
             os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
 
 
-def keep_freed_memory() -> None:
+def keep_freed_memory(*, sparingly: bool = False) -> None:
     """Make glibc keep `KEPT_BYTES` of freed memory in each heap. Does nothing on other C libraries.
 
     A replica constantly allocates and frees megabytes, and would otherwise take a page fault for each page. This
-    affects the whole process, so library code must not call it.
+    affects the whole process, so library code must not call it. ``sparingly`` is for a tight memory limit: all threads
+    share one heap, and large blocks go back to the system at once.
     """
     with suppress(ImportError, OSError, AttributeError, ValueError):
         if os.confstr("CS_GNU_LIBC_VERSION"):
             import ctypes
 
             set_option = ctypes.CDLL(None).mallopt
-            set_option(_M_TRIM_THRESHOLD, KEPT_BYTES)
-            set_option(_M_MMAP_THRESHOLD, KEPT_BYTES // 2)
+            kept_bytes = SPARINGLY_KEPT_BYTES if sparingly else KEPT_BYTES
+            set_option(_M_TRIM_THRESHOLD, kept_bytes)
+            set_option(_M_MMAP_THRESHOLD, kept_bytes // 2)
+            if sparingly:
+                set_option(_M_ARENA_MAX, 1)
 
 
 def release_freed_memory() -> None:

@@ -7,6 +7,7 @@ mistaken for the replica's data. The request is ignored for a directory that is 
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Any
 
 from replica.consensus.interface import Configuration, ConfigurationError, Options, ProtocolSpec
 from replica.consensus.registry import find_protocol
@@ -21,6 +22,7 @@ from replica.storage.recovery import Storage, format_storage, open_storage
 from replica.storage.snapshots.backup import BackupError
 
 from .config import NodeConfig
+from .config.memory import TIGHT_WAL_BYTES, is_tight
 from .errors import BadDataDirectory, DataDamaged, NodeFailure, WrongIdentity
 from .seeding import Seed, VerifiedBackup
 
@@ -86,6 +88,7 @@ def open_data(config: NodeConfig) -> Storage:
     path = Path(config.data)
     if not is_formatted(path) and (config.bootstrap or config.join):
         format_data_directory(config)
+    sizes: dict[str, Any] = {"log_wal_bytes": TIGHT_WAL_BYTES} if is_tight() else {}
     try:
         identity = read_identity(path)
         storage = open_storage(
@@ -96,6 +99,7 @@ def open_data(config: NodeConfig) -> Storage:
             log_map_bytes=config.storage.log_map_bytes,
             state_map_bytes=config.storage.state_map_bytes,
             free_bytes_min=config.limits.storage_reserve_bytes,
+            **sizes,
         )
     except NotFormatted as error:
         raise BadDataDirectory(

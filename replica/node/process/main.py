@@ -16,6 +16,7 @@ import click
 
 from replica.addresses import join_address, split_address, split_list
 from replica.node.config import NodeConfig
+from replica.node.config.memory import is_tight
 from replica.node.errors import NodeFailure
 from replica.node.process.preflight import warn_of_default_listeners, warn_of_shared_file_system
 from replica.node.replica import GatewayFactory, Replica
@@ -42,7 +43,7 @@ def run(config: NodeConfig, reread: Callable[[], NodeConfig], make_gateway: Gate
     # Objects created by imports live as long as the process, so exclude them from collections.
     gc.freeze()
     gc.set_threshold(GC_THRESHOLD, 20, 100)
-    keep_freed_memory()
+    keep_freed_memory(sparingly=is_tight())
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     with asyncio.Runner(loop_factory=_loop_factory()) as runner:
         return runner.run(_serve(config, reread, make_gateway))

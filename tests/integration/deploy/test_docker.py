@@ -31,6 +31,13 @@ REPLICAS = ("replica-1", "replica-2", "replica-3")
 INSIDE = [f"{name}:7001" for name in REPLICAS]
 MIB = 1 << 20
 
+REPLICA_SETTINGS = {
+    "dns": ["127.0.0.1"],  # the name of a killed container must not be looked up outside this machine
+    # For a busy machine
+    "healthcheck": {"start_period": "20m", "retries": 30},
+    "environment": {"SYNOD_PROTOCOL_OPTIONS": "heartbeat_s=0.5,election_timeout_min_s=4.0,election_timeout_max_s=8.0"},
+}
+
 PATRONI = """
 import sys, time
 from patroni.dcs import get_dcs
@@ -72,8 +79,7 @@ def running(image, root, *files, replicas=None, services=None):
     (root / "deploy").mkdir()
     for file in (PROJECT / "deploy").glob("compose*.yaml"):
         shutil.copy(file, root / "deploy")
-    # The name of a killed container must not be looked up outside this machine.
-    own = {name: {"dns": ["127.0.0.1"], **(replicas or {})} for name in REPLICAS} | (services or {})
+    own = {name: REPLICA_SETTINGS | (replicas or {}) for name in REPLICAS} | (services or {})
     (root / "deploy" / "test.yaml").write_text(yaml.safe_dump({"services": own}))
     project = Project(compose_program(2), root, "compose.yaml", "compose.store.yaml", *files, "test.yaml")
     engine("tag", image, project.name)
@@ -253,9 +259,12 @@ def last_release(project, sources, files):
     """Make the project use the last release's Compose files and code. The code is mounted, to save a build."""
     extract_commit(sources, PREVIOUS, "synod", "replica", "deploy")
     on_host("chmod", "-R", "a+rwX", str(sources))  # for its bytecode
-    mounted = {"volumes": [f"{sources}:/release"], "environment": {"PYTHONPATH": "/release"}}
+    mounted = {
+        "volumes": [f"{sources}:/release"],
+        "environment": {"PYTHONPATH": "/release"} | REPLICA_SETTINGS["environment"],
+    }
     replaced = {name: (sources / "deploy" / name).read_text() for name in ("compose.yaml", *files)}
-    services = {name: mounted | {"dns": ["127.0.0.1"]} for name in REPLICAS} | {"certificates": mounted}
+    services = dict.fromkeys(REPLICAS, REPLICA_SETTINGS | mounted) | {"certificates": mounted}
     replaced["test.yaml"] = yaml.safe_dump({"services": services})
     current = {name: (project.directory / name).read_text() for name in replaced}
     for name, text in replaced.items():

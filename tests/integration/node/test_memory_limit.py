@@ -66,7 +66,9 @@ def test_the_lowest_limit_above_the_process_is_found(tmp_path, cgroup, mount, fi
 def test_a_limit_lowers_only_defaults_and_is_not_passed_to_new_members(limit_to):
     limit_to(256 * MIB)
     lowered = load_config(flags=BASE)
-    assert lowered.limits == Limits(response_memory_bytes_max=40 * MIB, watch_bytes_max=16 * MIB)
+    assert lowered.limits == Limits(
+        response_memory_bytes_max=40 * MIB, watch_bytes_max=16 * MIB, unsynced_bytes_max=16 * MIB
+    )
     assert shared_settings(lowered) == {}
     explicit = load_config(flags=BASE, environment={"SYNOD_LIMITS_RESPONSE_MEMORY_BYTES_MAX": str(1 << 30)})
     assert explicit.limits.response_memory_bytes_max == 1 << 30
