@@ -20,7 +20,7 @@ import yaml
 from deploy.image import build_image
 from replica.client import connect
 from tests.support.compose import TIMEOUT_S, Project, compose_program, copy_checkout, removing
-from tests.support.containers import BASE, PROJECT, engine, image_skip_reason
+from tests.support.containers import BASE, PROJECT, PYTHON, engine, image_skip_reason
 from tests.support.docs import DOCS, shell_blocks
 from tests.support.releases import PREVIOUS, extract_commit
 
@@ -127,9 +127,18 @@ def wait_for_members(run, endpoints, *flags):
 def test_clients_work_from_the_host_and_a_container_while_each_replica_fails(store_image, tmp_path):
     patroni = tmp_path / "patroni"
     install = [sys.executable, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-compile"]
-    subprocess.run([*install, f"--target={patroni}", "patroni[etcd3]"], check=True)
+    subprocess.run([*install, f"--target={patroni}", "patroni[etcd3]", "psycopg[binary]"], check=True)
+    for_image = [
+        f"--target={patroni / 'image'}",
+        f"--python-version={PYTHON}",
+        "--only-binary=:all:",
+        "psycopg[binary]",
+    ]
+    subprocess.run([*install, *for_image], check=True)
     tmp_path.chmod(0o755)
-    app = application(store_image, volumes=[f"{patroni}:/patroni:ro"], environment={"PYTHONPATH": "/patroni"})
+    app = application(
+        store_image, volumes=[f"{patroni}:/patroni:ro"], environment={"PYTHONPATH": "/patroni/image:/patroni"}
+    )
     aliased = {"networks": {"default": {"aliases": ["store"]}}, "user": "54321:54321"}  # a uid that the image lacks
     with running(store_image, tmp_path, replicas=aliased, services={"app": app}) as project:
         project("up", "--wait")
