@@ -1,6 +1,6 @@
 """Which of a run's versions and checkpoint files a resume has cut off. No I/O.
 
-An output belongs to the attempt that logged it. It is *cut off* if a later attempt went back to before it, so that the
+An output belongs to the attempt that logged it. It is *cut off* if a later attempt has resumed below it, so that the
 run's curves no longer lead to it. That follows from the list of attempts, so it is stored nowhere, and is the same in
 whatever order spools arrive and whichever release has resumed the run.
 """

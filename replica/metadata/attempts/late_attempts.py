@@ -87,7 +87,7 @@ class CurveMerge:
         """Return all points of a metric. ``defaults`` says for each stored and late one if it has a default step.
 
         A stored point keeps its visibility unless it moves with its floating attempt, or a pending attempt repeats its
-        step. A point that is late or has moved is decided anew.
+        step. A point that is late or has moved is decided again.
         """
         merged: dict[bool, list[Entry]] = {True: [], False: []}
         for position, entry in enumerate([*stored, *late]):

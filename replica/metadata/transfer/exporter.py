@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import math
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -156,12 +156,20 @@ async def _object_records(
     for identity in forks:
         async for record in export_beginning(metadata.backend, identity, revision):
             yield record
+    async for record in _aliases(metadata, versions, revision, is_whole=not (type or filter or kind)):
+        yield record
+
+
+async def _aliases(
+    metadata: AsyncMetadata, chosen: Collection[int], revision: int, *, is_whole: bool
+) -> AsyncIterator[Record]:
+    """Yield the aliases of the chosen objects; for a whole store, also those that were withdrawn."""
     targets = await metadata.aliases(at=revision)
     items = await metadata.backend.db.read_prefix(metadata.keys.alias_stamps, revision) if chosen else []
     stored = (decode_stamp(item.value) for item in items)
     stamps = {each.alias: each.stamp for each in stored if each.target == targets.get(each.alias)}
     for alias in sorted({*targets, *stamps}):
-        if targets.get(alias) in versions or not (type or filter or kind):
+        if targets.get(alias) in chosen or is_whole:
             time_ms, spool = stamps.get(alias, Stamp())
             yield AliasRecord(alias=alias, target=str(targets.get(alias, "")), time_ms=time_ms, spool=spool)
 
