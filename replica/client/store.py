@@ -98,7 +98,8 @@ class AsyncStore:
     without `create_task`. Each write takes effect at most once, even across retries.
 
     Keys (1 to 4,096 bytes) and values (up to 2 MiB) are bytes; strings are encoded as UTF-8. The arguments
-    ``timeout_s`` and ``consistency`` override the defaults in `Options`.
+    ``timeout_s`` and ``consistency`` override the defaults in `Options`. The examples show the blocking `Store`, whose
+    methods have the same arguments; here they are awaited.
 
     **Errors.** Besides the errors listed for it, any operation may raise `InvalidArgument`, `Unavailable`,
     `Overloaded`, `Unsupported`, `WrongCluster`, `Unauthenticated`, `PermissionDenied` or `Closed`, all of them
@@ -160,6 +161,11 @@ class AsyncStore:
         Raises:
             ConditionFailed: ``if_revision`` did not match.
             LeaseUnknown: the lease does not exist.
+
+        Examples:
+            >>> written = store.put("owner", "ada", if_revision=0)  # only if the key does not exist
+            >>> store.put("owner", "alan", if_revision=written.revision, previous=True).previous.value
+            b'ada'
         """
         if key.__class__ is not bytes:
             key = as_bytes(key)
@@ -204,6 +210,10 @@ class AsyncStore:
         Raises:
             SynodError: that of the first item that failed. Whatever its class, other items may have been written: its
                 ``written``, ``not_written`` and ``unknown`` list the keys. Nothing more is sent after it.
+
+        Examples:
+            >>> len(store.put_many({f"rows/{number}": "new" for number in range(100)}))
+            100
         """
         return await self._put_pairs(as_pairs(items, "items"), timeout_s)
 
@@ -229,7 +239,20 @@ class AsyncStore:
     def delete(
         self, key: Text, *, if_revision: int | None = None, previous: bool = False, timeout_s: float | None = None
     ) -> Future[Deleted]:
-        """Delete ``key``. The result's ``count`` is 0 if it did not exist. Arguments and errors as for `put`."""
+        """Delete ``key``. The result's ``count`` is 0 if it did not exist.
+
+        Args:
+            if_revision: delete only if this is the key's modification revision.
+            previous: include the deleted item in the result.
+
+        Raises:
+            ConditionFailed: ``if_revision`` did not match.
+
+        Examples:
+            >>> _ = store.put("message", "hello")
+            >>> store.delete("message").count, store.delete("message").count
+            (1, 0)
+        """
         operation = Delete(self.key(key), as_optional_int(if_revision, "if_revision"), as_bool(previous, "previous"))
         return self.execute(operation, timeout_s=timeout_s)
 
@@ -253,6 +276,10 @@ class AsyncStore:
 
         Raises:
             NotANumber: the value is not a decimal integer, or the sum is beyond 64 bits.
+
+        Examples:
+            >>> store.add("visits", 2).value, store.add("visits", -1).value
+            (2, 1)
         """
         return self.execute(Add(self.key(key), as_int(delta, "delta", least=-REVISION_MAX)), timeout_s=timeout_s)
 
@@ -267,6 +294,11 @@ class AsyncStore:
         """Atomically run ``then`` if all ``conditions`` hold, else ``otherwise``. `txn` is the higher-level API.
 
         The result has ``succeeded`` and one entry in ``results`` per operation. A false condition is not an error.
+
+        Examples:
+            >>> is_free = synod.Compare("seat/7", "exists", "=", 0)
+            >>> [store.transaction([is_free], [synod.Put("seat/7", name)]).succeeded for name in ("ada", "alan")]
+            [True, False]
         """
         return self.execute(make_transaction(conditions, then, otherwise), timeout_s=timeout_s)
 
@@ -314,6 +346,11 @@ class AsyncStore:
         Raises:
             Compacted: ``revision`` has been compacted.
             FutureRevision: ``revision`` does not exist yet.
+
+        Examples:
+            >>> _ = store.put("message", "hello")
+            >>> store.get("message").value, store.get("missing")
+            (b'hello', None)
         """
         operation: Any
         if key.__class__ is bytes and 0 < len(key) <= KEY_BYTES_MAX and revision.__class__ is int and not revision:

@@ -15,6 +15,9 @@ from replica.metadata.arguments import as_tuple, needs_lookup
 P = ParamSpec("P")
 R = TypeVar("R")
 C = TypeVar("C", bound=type)
+F = TypeVar("F", bound=Callable[..., Any])
+
+INTERNAL = "Internal: kept for programs that already use it."
 
 _REFERENCE = re.compile(r"See `(\w+)\.(\w+)`(?:\.|: (.+))")
 
@@ -75,6 +78,12 @@ def forward(path: str, member: Callable[[Any], R]) -> R:
     """Return a property that reads the property ``member`` of the attribute at ``path``, and has its docstring."""
     name = cast("Any", member).fget.__name__
     return cast("R", property(attrgetter(f"{path}.{name}"), doc=member.__doc__))
+
+
+def internal(method: F) -> F:
+    """Mark a method as internal, in its `help`. The API reference leaves out such methods."""
+    method.__doc__ = f"{INTERNAL}\n\n{inspect.getdoc(method) or ''}"
+    return method
 
 
 def facade(cls: C) -> C:

@@ -52,16 +52,37 @@ R = TypeVar("R")
 
 
 def connect(url: str | None = None, **options: Unpack[OptionFields]) -> Store:
-    """Like `replica.client.connect`, with defaults from the environment.
+    """Return a blocking client of a cluster or of an embedded store. It connects on first use.
 
-    ``url`` defaults to ``SYNOD_ENDPOINTS``, or else to the local store. ``SYNOD_TOKEN``, ``SYNOD_USER``,
-    ``SYNOD_PASSWORD`` and ``SYNOD_TLS_*`` apply as they do for the command line.
+    Args:
+        url: ``host:port,host:port``, of which one is enough; ``memory:`` or ``file:PATH`` for a replica inside this
+            process. By default ``SYNOD_ENDPOINTS``, or else the local store.
+        **options: fields of `replica.client.Options`, such as ``timeout_s``. ``SYNOD_TOKEN``, ``SYNOD_USER``,
+            ``SYNOD_PASSWORD`` and ``SYNOD_TLS_*`` apply as they do for the command line.
+
+    Raises:
+        InvalidArgument: the URL or an option is invalid.
+
+    Examples:
+        >>> with synod.connect("memory:") as store:
+        ...     store.put("message", "hello").revision
+        1
     """
     return Store(_url(url), make_options(_options(options)))
 
 
 def connect_async(url: str | None = None, **options: Unpack[OptionFields]) -> AsyncStore:
-    """Like `connect`, for asyncio."""
+    """Return an asyncio client, for use on one event loop. It takes the arguments of `connect`.
+
+    Examples:
+        >>> import asyncio
+        >>> async def main():
+        ...     async with synod.connect_async("memory:") as store:
+        ...         await asyncio.gather(store.put("a", "1"), store.put("b", "2"))
+        ...         return await store.count("")
+        >>> asyncio.run(main())
+        2
+    """
     return AsyncStore(_url(url), make_options(_options(options)))
 
 
@@ -154,6 +175,12 @@ def start_run(
         machine: log CPU, memory and GPU usage; needs the extra ``machine``.
         ttl_s: the run counts as failed after this long without a heartbeat.
         exit_timeout_s: how long the end waits for an unreachable store (30 s) before it leaves the rest in the spool.
+
+    Examples:
+        >>> with synod.start_run("baseline", experiment="mnist", params={"lr": 0.01}) as run:
+        ...     run.log_metrics({"loss": 0.5}, step=0)
+        >>> synod.get_run("baseline").state
+        'COMPLETE'
     """
     offline = _is_offline(offline)
     _check_continuation(resume, key, fork_from, step, offline=offline)
@@ -293,10 +320,29 @@ def runs(
     endpoints: str | None = None,
     prefix: str = PREFIX,
 ) -> pd.DataFrame:
-    """Return the matching runs as a DataFrame: ``runs("mnist", "params.lr < 0.1", order_by="-metrics.acc")``.
+    """Return the matching runs as a pandas DataFrame. It needs the extra ``data``.
 
-    It is indexed by id, with columns such as ``params.lr``, ``metrics.acc`` and ``tags.team``.
-    `AsyncMetadata.runs` describes the arguments and errors; ``endpoints`` is as for `connect`.
+    The frame is indexed by id, with columns such as ``params.lr``, ``metrics.acc`` (the last value) and ``tags.team``.
+
+    Args:
+        experiment: one or more names; by default all runs.
+        filter: such as ``metrics.acc > 0.9 AND params.optimizer = 'adam'``.
+        order_by: such as ``metrics.loss.min``, or ``-metrics.acc`` for descending order. By default the newest first.
+        limit: return only the first runs.
+        columns: read only these, such as ``["name", "params.lr"]``.
+        deleted: include the runs that were deleted through MLflow's API and can still be restored.
+        endpoints: as for `connect`.
+
+    Raises:
+        NotFound: there is no such experiment.
+        FilterError: the filter or the order is invalid.
+
+    Examples:
+        >>> for lr in (0.1, 0.2):
+        ...     with synod.start_run(experiment="sweep", params={"lr": lr}) as run:
+        ...         run.log_metrics({"acc": 1 - lr})
+        >>> synod.runs("sweep", order_by="-metrics.acc", limit=1)["params.lr"].tolist()
+        [0.1]
     """
     return _with_connection(
         endpoints,
@@ -324,6 +370,10 @@ def get_run(
     Raises:
         NotFound: there is no such run.
         InvalidValue: several runs have the name.
+
+    Examples:
+        >>> synod.get_run("trained").params
+        {'lr': 0.01}
     """
     run, endpoints, prefix = _locate(run, endpoints, prefix)
     connection = Connection(_url(endpoints), _own_options(), select_prefix(prefix))
@@ -350,6 +400,10 @@ def download(
     Raises:
         NotFound: nothing has that name.
         replica.datasets.content.ContentError: the files are missing, changed or unreachable.
+
+    Examples:
+        >>> synod.download("classifier@2").read_text()
+        'weights 2'
     """
     ref, endpoints, prefix = _locate(ref, endpoints, prefix)
     artifact, options = _with_connection(
@@ -413,6 +467,11 @@ def set_alias(
     Raises:
         NotFound: there is no such version.
         InvalidValue: the alias is not ``MODEL@WORD``, or the version is of another model.
+
+    Examples:
+        >>> _ = synod.set_alias("classifier@staging", 1)
+        >>> synod.download("classifier@staging").read_text()
+        'weights 1'
     """
     return _with_connection(
         endpoints,
@@ -428,7 +487,20 @@ def promotions(
     endpoints: str | None = None,
     prefix: str = PREFIX,
 ) -> list[Promotion]:
-    """Return the moves of an alias, of a model's ``stage``, or all of a model's. See `AsyncMetadata.promotions`."""
+    """Return the history of an alias: who moved it, when, and to which version. The newest move is first.
+
+    Args:
+        name: an alias; or a model, for the moves of all its aliases and stages.
+        stage: only the moves of this stage of the model, ``"Staging"`` or ``"Production"``.
+        endpoints: as for `connect`.
+
+    Raises:
+        NotFound: no model has that name, and no alias has had it.
+
+    Examples:
+        >>> [move.after_name for move in synod.promotions("classifier@production")]
+        ['classifier@2', 'classifier@1']
+    """
     return _with_connection(
         endpoints, lambda store: Metadata(store, prefix=prefix).promotions(name, stage=stage, limit=limit)
     )
@@ -442,7 +514,24 @@ def rollback(
     endpoints: str | None = None,
     prefix: str = PREFIX,
 ) -> Promotion:
-    """Undo the last move of an alias or a stage. See `AsyncMetadata.rollback`."""
+    """Undo the last move of an alias, and return the new move. A second rollback goes further back.
+
+    Args:
+        name: an alias; or with ``stage``, a model.
+        if_current: change nothing unless the alias still points at this version.
+        endpoints: as for `connect`.
+
+    Raises:
+        AliasMoved: it does not point at ``if_current``.
+        NotFound: it has never been set.
+        WrongState: it has no earlier version to return to.
+
+    Examples:
+        >>> for number in (1, 2):
+        ...     _ = synod.set_alias("classifier@canary", number)
+        >>> synod.rollback("classifier@canary").after_name
+        'classifier@1'
+    """
     return _with_connection(
         endpoints, lambda store: Metadata(store, prefix=prefix).rollback(name, stage=stage, if_current=if_current)
     )
@@ -451,10 +540,21 @@ def rollback(
 def watch_promotions(
     name: str, *, stage: str | None = None, coalesce: bool = False, endpoints: str | None = None, prefix: str = PREFIX
 ) -> PromotionStream:
-    """Yield the last move of an alias or a stage, then wait for each next. See `AsyncMetadata.watch_promotions`.
+    """Yield the last move of an alias, and then wait for each next one, also through an outage.
 
-    It has a connection of its own, from the first iteration until the generator is closed. Its attribute
-    ``connected``, which any thread may read, is false while it cannot reach the store.
+    The watch has a connection of its own, from the first iteration until it is closed. Its attribute ``connected``,
+    which any thread may read, is false while it cannot reach the store.
+
+    Args:
+        name: an alias; or with ``stage``, a model.
+        coalesce: skip the moves that later ones have overtaken, as a server that loads each version wants.
+        endpoints: as for `connect`.
+
+    Examples:
+        >>> for move in synod.watch_promotions("classifier@production", coalesce=True):
+        ...     print(synod.download(move.after).read_text())
+        ...     break
+        weights 2
     """
 
     @contextmanager

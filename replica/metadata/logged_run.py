@@ -91,6 +91,10 @@ class LoggedRun:
         """Return all points of the named metrics, or of all: ``run.curves("loss").to_pandas()``. Raises `NotFound`.
 
         With ``shared``, a fork's curves start with the beginning that it shares with its source.
+
+        Examples:
+            >>> synod.get_run("trained").curves("loss").to_pandas()["value"].tolist()
+            [1.0, 0.5]
         """
         curves = self._connection.call(lambda metadata: metadata.curves([self.id], names=names or None, shared=shared))
         if len(curves) < len(names):
@@ -100,9 +104,16 @@ class LoggedRun:
         return curves
 
     def models(self, name: str | None = None, *, order_by: str | None = None) -> list[Artifact]:
-        """Return the versions that the run has logged, of one model or of all, each with its step and metrics.
+        """Return the versions that the run has logged, each with its step and metrics.
 
-        ``run.models(order_by="metrics.val_loss")[0]`` has the lowest loss. See `AsyncMetadata.model_versions`.
+        Args:
+            name: only those of this model.
+            order_by: such as ``metrics.val_loss``, or ``-metrics.acc`` to descend. By default the oldest first.
+
+        Examples:
+            >>> best = synod.get_run("trained").models(order_by="metrics.loss")[0]
+            >>> best.step, best.metrics
+            (2, {'loss': 0.5})
         """
         return self._connection.call(lambda metadata: metadata.model_versions(name, run=self.id, order_by=order_by))
 

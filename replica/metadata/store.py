@@ -21,7 +21,7 @@ from replica.metadata.attempts.resume import ResumedRun, resume_run
 from replica.metadata.attempts.version_metrics import VersionMetrics
 from replica.metadata.backend import Backend
 from replica.metadata.bulk_load import Load
-from replica.metadata.delegation import delegate, facade
+from replica.metadata.delegation import delegate, facade, internal
 from replica.metadata.lifecycle.states import require_fence
 from replica.metadata.lifecycle.stored_runs import StoredRuns
 from replica.metadata.maintenance import FileMaintenance
@@ -284,62 +284,69 @@ class AsyncMetadata:
         """
         return Load(self)
 
-    # Low-level access
-    at = delegate("backend.db", Database.at)
-    serial = delegate("backend.db", Database.serial)
-    fetch = delegate("backend.db", Database.fetch)
-    fetch_all = delegate("backend.db", Database.fetch_all)
-    fetch_behind = delegate("backend.db", Database.fetch_prefixes)
-    scan = delegate("backend.db", Database.scan)
-    scan_prefix = delegate("backend.db", Database.scan_prefix)
-    carry_out = delegate("backend.db", Database.transact)
-    raise_layout = delegate("backend.db", Database.upgrade_layout)
-    known_type = delegate("backend.types", TypeCatalog.known_type)
-    learn_type = delegate("backend.types", TypeCatalog.learn_type)
-    learn_types = delegate("backend.types", TypeCatalog.learn_types)
-    type_at = delegate("backend.types", TypeCatalog.type_at)
-    type_named = delegate("backend.types", TypeCatalog.type_named)
-    type_now = delegate("backend.types", TypeCatalog.type_now)
-    types_at = delegate("backend.types", TypeCatalog.types_at)
-    objects_at = delegate("backend.reader", ObjectReader.objects_at)
-    revived = delegate("backend.reader", ObjectReader.apply_liveness)
-    tags_at = delegate("backend.tags", TagStore.tags_at)
-    summaries_at = delegate("backend.summaries", SummaryStore.summaries_at)
-    with_summaries = delegate("backend.summaries", SummaryStore.with_summaries)
-    figures = delegate("backend.summaries", SummaryStore.index_entries)
-    forget_summaries = delegate("backend.points", PointStore.forget_summaries)
-    finish_deletions = delegate("_deleter", ObjectDeleter.finish_deletions)
-    remove_beside = delegate("_deleter", ObjectDeleter.remove_related)
+    # Internal methods, which earlier releases made public. They keep working, but are left out of the reference.
+    at = internal(delegate("backend.db", Database.at))
+    serial = internal(delegate("backend.db", Database.serial))
+    fetch = internal(delegate("backend.db", Database.fetch))
+    fetch_all = internal(delegate("backend.db", Database.fetch_all))
+    fetch_behind = internal(delegate("backend.db", Database.fetch_prefixes))
+    scan = internal(delegate("backend.db", Database.scan))
+    scan_prefix = internal(delegate("backend.db", Database.scan_prefix))
+    carry_out = internal(delegate("backend.db", Database.transact))
+    raise_layout = internal(delegate("backend.db", Database.upgrade_layout))
+    known_type = internal(delegate("backend.types", TypeCatalog.known_type))
+    learn_type = internal(delegate("backend.types", TypeCatalog.learn_type))
+    learn_types = internal(delegate("backend.types", TypeCatalog.learn_types))
+    type_at = internal(delegate("backend.types", TypeCatalog.type_at))
+    type_named = internal(delegate("backend.types", TypeCatalog.type_named))
+    type_now = internal(delegate("backend.types", TypeCatalog.type_now))
+    types_at = internal(delegate("backend.types", TypeCatalog.types_at))
+    objects_at = internal(delegate("backend.reader", ObjectReader.objects_at))
+    revived = internal(delegate("backend.reader", ObjectReader.apply_liveness))
+    tags_at = internal(delegate("backend.tags", TagStore.tags_at))
+    summaries_at = internal(delegate("backend.summaries", SummaryStore.summaries_at))
+    with_summaries = internal(delegate("backend.summaries", SummaryStore.with_summaries))
+    figures = internal(delegate("backend.summaries", SummaryStore.index_entries))
+    forget_summaries = internal(delegate("backend.points", PointStore.forget_summaries))
+    finish_deletions = internal(delegate("_deleter", ObjectDeleter.finish_deletions))
+    remove_beside = internal(delegate("_deleter", ObjectDeleter.remove_related))
 
     # In these public signatures, `unit` is a transaction and `turn` a run's fencing token.
 
+    @internal
     async def type_in(self, unit: TransactionBuilder, kind: Kind, name: str) -> TypeDef:
         """Return a type, and make the transaction conditional on its definition. Raises `UnknownType`."""
         return await self.backend.types.type_in(unit, kind, name)
 
+    @internal
     def write_tag(
         self, unit: TransactionBuilder, identity: int, name: str, before: str | None, after: str | None
     ) -> None:
         """Add a tag change and its index entries to a transaction."""
         self.backend.tags.write_tag(unit, identity, name, before, after)
 
+    @internal
     async def take_over(self, identity: int, lease: int, step: int | None) -> ResumedRun:
         """Resume an execution under a lease, and hide its points from ``step`` on. Raises `WrongState`."""
         return await resume_run(self.backend, identity, lease, step)
 
+    @internal
     async def own_turn(self, unit: TransactionBuilder, identity: int, turn: int) -> None:
         """Make a transaction conditional on a run's fencing token. Raises `RunLost`."""
         await require_fence(self.backend, unit, identity, turn)
 
+    @internal
     async def append_points(self, identity: int, metrics: Mapping[str, Any], turn: int | None) -> int:
         """Like `log_metrics`, but raise `RunLost` if the fencing token is given and stale."""
         return await self.backend.points.append_points(identity, metrics, turn)
 
+    @internal
     async def cut_points(self, identity: int, step: int, turn: int) -> None:
         """Remove a run's points from ``step`` on, and rebuild its summaries."""
         await self.revision()
         await self.backend.truncator.truncate(identity, step, turn)
 
+    @internal
     async def write_owned(self, identity: int, writes: Sequence[Simple], turn: int | None) -> int | None:
         """Write if the object exists and was not resumed. Returns the revision, 0 after a resend, None if resumed."""
         return await self.backend.points.write_owned(identity, writes, turn)

@@ -213,6 +213,12 @@ class SyncRun:
 
         Args:
             error: the exception that ends it, as ``FAILED`` or ``CANCELED``. Without one, it is ``COMPLETE``.
+
+        Examples:
+            >>> run = synod.start_run()
+            >>> run.finish()
+            >>> synod.get_run(run).state
+            'COMPLETE'
         """
         self._started._stop_capture()
         if isinstance(role := self._started._role, Participant):

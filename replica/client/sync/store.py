@@ -97,7 +97,22 @@ class Store:
         consistency: Consistency | None = None,
         timeout_s: float | None = None,
     ) -> RangeIterator:
-        """Iterate over a range: ``for item in store.range("a/")``. See `AsyncStore.range`."""
+        """Iterate in key order over the items with ``prefix``, or in ``[first, last)``, all at one revision.
+
+        Pages are fetched on demand, so read errors are raised during the iteration.
+
+        Args:
+            limit: maximum number of items; 0 means no limit.
+            keys_only: omit the values.
+            revision: read at this revision; 0 means the latest.
+            changed_since: return only items written after this revision. Deletions are not reported; use `watch`.
+            timeout_s: deadline of each page.
+
+        Examples:
+            >>> _ = store.put_many({"jobs/1": "done", "jobs/2": "queued", "other": ""})
+            >>> [(item.key, item.value) for item in store.range("jobs/")]
+            [(b'jobs/1', b'done'), (b'jobs/2', b'queued')]
+        """
         pages = self._runner.start().store.range(
             prefix,
             first=first,
@@ -122,12 +137,15 @@ class Store:
     def txn(self, *, timeout_s: float | None = None) -> Iterator[SyncTransaction]:
         """Return a context manager for an optimistic `SyncTransaction`, which commits when the block ends.
 
-            with store.txn() as t:
-                item = t.get("balance")
-                t.put("balance", str(int(item.value) - 10))
-
         Raises:
             Conflict: data that the transaction read has changed; nothing was written. See `retry`.
+
+        Examples:
+            >>> _ = store.put("balance", "50")
+            >>> with store.txn() as t:
+            ...     t.put("balance", str(int(t.get("balance").value) - 10))
+            >>> store.get("balance").value
+            b'40'
         """
         txn = SyncTransaction(self, AsyncTransaction(self._runner.start().store, as_optional_timeout(timeout_s)))
         try:
@@ -167,10 +185,24 @@ class Store:
         previous: bool = False,
         progress: bool = False,
     ) -> Watch:
-        """Watch keys: ``for batch in store.watch("jobs/")``. See `AsyncStore.watch`.
+        """Watch ``key``, the keys with ``prefix``, or those in ``[first, last)``; by default all keys.
 
-        Without ``revision``, the watch starts in this call, which waits at most `Options.stall_s` for a quorum. Errors
-        of the cluster are raised by the iteration.
+        The watch yields one batch of events for each revision, exactly once and in order, also when replicas fail.
+        Without ``revision``, it starts in this call, which waits at most `Options.stall_s` for a quorum. The cluster's
+        errors, such as `Compacted`, are raised by the iteration.
+
+        Args:
+            revision: first revision to report.
+            puts: report puts.
+            deletes: report deletions.
+            previous: include each key's previous item.
+            progress: also yield occasional empty batches that report the current revision.
+
+        Examples:
+            >>> with store.watch("jobs/") as watch:
+            ...     _ = store.put("jobs/1", "queued")
+            ...     [(event.key, event.deleted) for event in watch.next().events]
+            [(b'jobs/1', False)]
         """
         arguments: dict[str, Any] = {
             "prefix": prefix,
@@ -194,7 +226,23 @@ class Store:
         on_lost: Callable[[LeaseLost], object] | None = None,
         timeout_s: float | None = None,
     ) -> Lease:
-        """Grant a lease. ``on_lost`` runs on a thread of its own, and may call the store. See `AsyncStore.lease`."""
+        """Grant a lease, whose end deletes the keys that were put with it. A ``with`` block revokes it at its end.
+
+        Args:
+            ttl_s: the lease expires this many seconds after its last renewal.
+            lease: the lease id; 0 lets the store choose.
+            keep_alive: renew the lease in the background until it is revoked or the store is closed.
+            on_lost: called when the lease has ended or may have, on a thread of its own. It may call the store.
+
+        Raises:
+            LeaseExists: the id is in use.
+
+        Examples:
+            >>> with store.lease(10) as lease:
+            ...     _ = store.put("workers/7", "here", lease=lease.id)
+            >>> print(store.get("workers/7"))
+            None
+        """
         callback = None if on_lost is None else LossCallback(on_lost)
         granted = self._runner.call_or_undo(
             lambda store: store.lease(ttl_s, lease=lease, keep_alive=keep_alive, on_lost=callback, timeout_s=timeout_s),
@@ -216,12 +264,32 @@ class Store:
         timeout_s: float | None = None,
         prefix: Text = "",
     ) -> Lock:
-        """Return a distributed lock: ``with store.lock("billing") as lock``. See `AsyncStore.lock`."""
+        """Return the distributed lock called ``name`` (no slashes). A ``with`` block acquires and releases it.
+
+        Args:
+            ttl_s: how long a dead holder blocks the others.
+            lease: use this lease instead of granting one.
+            timeout_s: how long to wait for the lock before `NotAcquired` is raised; by default indefinitely.
+            prefix: keep the lock's keys under ``PREFIXlocks/NAME/``. All contenders must use the same one.
+
+        Examples:
+            >>> with store.lock("billing", timeout_s=60) as lock:
+            ...     lock.transaction([synod.Put("balance", "7")]).succeeded  # takes effect only while the lock is held
+            True
+        """
         queue_prefix(LOCKS, name, prefix)  # validate the arguments now
         return Lock(self, name, ttl_s, lease, prefix=prefix, timeout_s=timeout_s)
 
     def election(self, name: Text, *, ttl_s: float = TTL_S, lease: Lease | None = None, prefix: Text = "") -> Election:
-        """Return a leader election. See `AsyncStore.election`."""
+        """Return the leader election called ``name``, without campaigning. It takes the arguments of `lock`.
+
+        Examples:
+            >>> election = store.election("scheduler")
+            >>> token = election.campaign("node-a:8080")  # waits until this candidate leads
+            >>> election.leader().value
+            b'node-a:8080'
+            >>> election.resign()
+        """
         queue_prefix(ELECTIONS, name, prefix)
         return Election(self, name, ttl_s, lease, prefix=prefix)
 

@@ -265,6 +265,12 @@ class Recorder:
         """Add or replace parameters: a mapping, dataclass or argparse namespace, flattened to dotted names.
 
         Secrets such as ``hf_token`` are masked, unless ``mask_secrets`` is False here or at the start of the run.
+
+        Examples:
+            >>> with synod.start_run() as run:
+            ...     run.log_params({"optimizer": {"lr": 0.1}})
+            >>> synod.get_run(run).params
+            {'optimizer.lr': 0.1}
         """
         masked = self.config.mask_secrets if mask_secrets is None else mask_secrets
         self.params(validate_params(params, mask_secrets=masked))
@@ -295,6 +301,12 @@ class Recorder:
         """Set tags of the run; None removes one. Other values become text, as ``1`` becomes ``"1"``.
 
         A value of more than 32 KiB is truncated, and a tag with an invalid name is left out, each with one warning.
+
+        Examples:
+            >>> with synod.start_run() as run:
+            ...     run.set_tags({"team": "vision"})
+            >>> synod.get_run(run).tags["team"]
+            'vision'
         """
         self._append_tags(convert_tags(tags, lambda problem: self.warn_once(problem, problem)))
 

@@ -174,13 +174,19 @@ class Run:
         - a figure, if it is Plotly's.
 
         Any other is skipped with one warning. All but points are files of the run, which a thread uploads from the
-        spool; `flush` and the end of the run wait for that. A resume with ``step=`` discards them like points.
+        spool; `flush` and the end of the run wait for that. A resume with ``step=`` hides them like points.
 
         ``run.log(step, values)``, with the step first, takes only numbers.
 
         Raises:
             WrongState: the run has ended.
             InvalidValue: the step is invalid or, with the step first, a name or a value; nothing of this call is kept.
+
+        Examples:
+            >>> with synod.start_run() as run:
+            ...     run.log({"train": {"loss": 0.3}, "weights": [0.1, 0.2, 0.4]}, step=7)
+            >>> synod.get_run(run).metrics
+            {'train.loss': 0.3}
         """
         self._log(step, values, named)
 
@@ -206,7 +212,18 @@ class Run:
         self._relative_steps = False
 
     def log_metrics(self, metrics: Mapping[str, Any], step: int | None = None) -> None:
-        """Like `log`, for numbers only: any other value is skipped with one warning."""
+        """Add a point to the curve of each metric. It never waits for the network.
+
+        The default step is the last one plus 1. A value that is not a number is skipped with one warning; `log` also
+        takes images and tables.
+
+        Examples:
+            >>> with synod.start_run() as run:
+            ...     run.log_metrics({"loss": 0.9, "acc": 0.4}, step=0)
+            ...     run.log_metrics({"loss": 0.5})
+            >>> synod.get_run(run).metrics["loss"]
+            0.5
+        """
         self._record(metrics, step, media=False)
 
     def _record(self, values: Mapping[str, Any], step: int | None, *, media: bool) -> None:
@@ -238,6 +255,12 @@ class Run:
 
         Raises:
             InvalidValue: the source is missing or unsupported, or the name leaves its directory.
+
+        Examples:
+            >>> with synod.start_run() as run:
+            ...     _ = run.log_artifact(b"all is well", "reports/summary.txt")
+            >>> synod.download(run, "reports/summary.txt").read_text()
+            'all is well'
         """
         store = self._recorder.store_artifact
         return await self.published(await asyncio.to_thread(store, source, name, keep, pattern, background=background))
@@ -270,6 +293,14 @@ class Run:
             background: as for `log_artifact`. Versions are numbered in the order of the calls.
 
         Returns and raises as `log_artifact`.
+
+        Examples:
+            >>> with synod.start_run() as run:
+            ...     for epoch, loss in enumerate([0.9, 0.4, 0.6, 0.7]):
+            ...         run.log_metrics({"val_loss": loss}, step=epoch)
+            ...         _ = run.log_model("weights.txt", name="net", keep=1, keep_best={"val_loss": "min"})
+            >>> [version.step for version in synod.get_run(run).models()]
+            [1, 3]
         """
         store = partial(
             self._recorder.store_model,
