@@ -322,7 +322,7 @@ class AsyncStore:
             tracked: TrackedWrite = operation
             self._submit(tracked.operation, timeout_s, tracked)
             return tracked.reply
-        if operation.__class__ in _LEASE_OPERATIONS:
+        if isinstance(operation, _LEASE_OPERATIONS):
             future = asyncio.get_running_loop().create_future()
             self._connection().submit_lease(operation, timeout_s, future)
             return future
@@ -512,7 +512,7 @@ class AsyncStore:
         elif isinstance(operation, READ_ONLY):
             self._submit_read(waiter, operation, timeout_s, self._consistency)
             return
-        elif operation.__class__ in _LEASE_OPERATIONS:
+        elif isinstance(operation, _LEASE_OPERATIONS):
             self._connection().submit_lease(operation, timeout_s, waiter)
             return
         else:
@@ -943,7 +943,7 @@ def _bad_value(value: bytes) -> TooLarge:
 
 
 _SENT_ALONE = frozenset({ListLeases, DescribeAuth, DescribeAuthDetails, DescribePeople, WhoAmI, ListFileTokens})
-_LEASE_OPERATIONS = frozenset({GrantLease, KeepAlive})
+_LEASE_OPERATIONS = (GrantLease, KeepAlive)
 _CHECKED_AT_ONCE = 16_384
 """Items of `put_many` that are validated in one event loop iteration."""
 _STALE = wire_consistency("stale")

@@ -63,3 +63,17 @@ async def test_every_key_arrives_exactly_once_although_the_leader_is_killed(clus
         assert sorted(each.revision for each in results) == list(range(1, count + 1))
         assert await store.count("") == count
         assert (await store.put("last", "v")).revision == count + 1  # a second execution would have taken a revision
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+async def test_an_upload_leaves_a_paused_leader_without_waiting_for_the_stall(cluster):
+    leader, items = cluster.leader(timeout_s=60), {f"key{number}": bytes(2 << 20) for number in range(8)}
+    async with connect_async(cluster.layout.replica(leader).client, stall_s=3600.0, timeout_s=120.0) as store:
+        await store.put("first", "v")
+        cluster.pause(leader)
+        try:
+            results = await store.put_many(items)
+        finally:
+            cluster.resume(leader)
+        assert sorted(each.revision for each in results) == list(range(2, len(items) + 2))

@@ -187,10 +187,12 @@ class WriteTracker(Generic[T]):
 
     def send(self, frame: ClientFrame, capacity: int) -> int:
         """Add queued writes to ``frame`` as far as it and the windows allow, and return the remaining capacity."""
+        first = self._next_sequence
         if self.renewals.operations:
-            # Other writes go in the next frame, because a replica handles a frame only when all of it has arrived.
             capacity = self._send(frame, capacity, self.renewals, 0)
-        elif self._outstanding_bytes < OUTSTANDING_BYTES_MAX and (target := self.window.frame_bytes(self._frames.now)):
+        # After a renewal, other writes take the next frame: a replica handles a frame only when all of it has arrived.
+        target = self.window.frame_bytes(self._frames.now) if self._next_sequence == first else 0
+        if target and self._outstanding_bytes < OUTSTANDING_BYTES_MAX:
             capacity = self._send(frame, capacity, self.queue, target)
         self.batching.full = bool(self.queue.operations)
         if self.grants and not self.queue.operations:
@@ -208,7 +210,8 @@ class WriteTracker(Generic[T]):
             slots = min(window_end - self._next_sequence + 1, limits.run_operations_max)
             if slots <= 0:
                 break
-            if target:
+            # A small remainder would cost the replica a frame of its own, so a batch may exceed the estimate by half.
+            if target and 2 * len(queue.operations) > 3 * frames.batch_operations:
                 slots = min(slots, frames.batch_operations)
             taken = frames.without_abandoned(queue.take(slots))
             if not taken.operations:

@@ -163,6 +163,14 @@ def test_a_renewal_that_has_a_sequence_number_is_resent_in_order():
     assert tags_sent(client) == [PUT, RENEWAL]
 
 
+def test_a_cancelled_renewal_does_not_hold_back_the_queue():
+    client = attached()
+    client.engine.writes.add_renewal(KeepAlive(1), "renewal", 10.0)
+    client.engine.writes.add(RevokeLease(1), "release", 10.0)
+    client.abandoned.add("renewal")
+    assert tags_sent(client) == [REVOCATION]
+
+
 def test_a_queued_renewal_times_out_like_any_write():
     client = Driver()
     client.engine.tick(client.now)
