@@ -297,7 +297,16 @@ class Edge(msgspec.Struct, frozen=True, kw_only=True):
     target: int
     kind: EdgeKind
     role: str = ""
-    """The artifact's role in the execution, such as ``train`` or ``weights``."""
+    """The artifact's role in the execution, such as ``train`` or ``weights``. Commas separate several."""
+
+
+def join_roles(earlier: str, role: str) -> str:
+    """Return the roles of an input that is logged again."""
+    known = earlier.split(",")
+    added = [each for each in role.split(",") if each not in known]
+    if earlier.startswith("{"):  # the tags of an input of MLflow's client, which are JSON
+        return role or earlier
+    return ",".join(filter(None, [earlier, *added])) if earlier else role
 
 
 class Version(msgspec.Struct, frozen=True, order=True, array_like=True):

@@ -77,7 +77,7 @@ class AsyncMetadata:
         self._puts = _Puts(backend.writer.put_object, backend.writer.put_edge)
         self._deleter = backend.deleter
         self._contents = ContentStore(
-            db, reader, backend.writer, backend.assets, backend.resolver, progress_bar=progress_bar
+            db, reader, backend.writer, backend.assets, backend.resolver, tags=backend.tags, progress_bar=progress_bar
         )
         self._changes = ChangeReader(db, types, reader)
         self._maintenance = FileMaintenance(backend)

@@ -251,6 +251,7 @@ class SyncRun:
 
     def _start(self) -> None:
         self._run = self._metadata.store.call(lambda store: self._make(self._metadata._inner(store)).begin())
+        self._run._enter_context()  # `begin` ran on the connection's thread
         SIGTERM.install()
         if self.is_owner:
             CELLS.add(self._run._owner.recorder)

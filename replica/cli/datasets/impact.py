@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 import msgspec
@@ -15,6 +15,8 @@ from replica.output import json_text, printable
 if TYPE_CHECKING:
     from replica.metadata import Consumer
 
+SHOWN_MAX: Final = 20
+
 
 @click.command()
 @click.argument("version", metavar="NAME@VERSION")
@@ -22,26 +24,32 @@ if TYPE_CHECKING:
 def impact(*, version: str, as_json: bool, **connection: Any) -> None:
     """List the models and runs that used a version, directly or through packages and derived data.
 
-    Models with an alias or a stage come first. Those that used only a repaired successor are listed apart.
+    Models with an alias or a stage come first. Those that used only a repaired successor are listed apart. At the
+    end it names what it could not follow, such as a model whose run is unknown.
     """
     with open_metadata(connection, as_json=as_json) as metadata:
         found = metadata.impact(metadata.resolve(version))
     if as_json:
         click.echo(json_text(msgspec.to_builtins(found)))
         return
-    lines = [*_section(found.version, found.models, found.runs)]
+    lines = [*_section(found.version, found.models, found.runs, is_certain=not found.unfollowed)]
     if found.repairs:
-        lines += ["", *_section(f"the repaired {', '.join(found.repairs)}", found.repaired_models, found.repaired_runs)]
+        name = f"the repaired {', '.join(found.repairs)}"
+        lines += ["", *_section(name, found.repaired_models, found.repaired_runs, is_certain=not found.unfollowed)]
+    if found.unfollowed:
+        lines += ["", "There may be more, because:", *(f"  {printable(each)}" for each in found.unfollowed[:SHOWN_MAX])]
+    if len(found.unfollowed) > SHOWN_MAX:
+        lines.append(f"  and for {len(found.unfollowed) - SHOWN_MAX} more reasons, which --json lists")
     click.echo("\n".join(lines))
     if not found.complete:
         click.echo("Warning: the lineage is too large to follow to its end, so there may be more", err=True)
 
 
-def _section(name: str, models: Sequence[Consumer], runs: Sequence[Consumer]) -> Iterator[str]:
+def _section(name: str, models: Sequence[Consumer], runs: Sequence[Consumer], *, is_certain: bool) -> Iterator[str]:
     from replica.cli.status import table
 
     if not models and not runs:
-        yield printable(f"No run or model used {name}.")
+        yield printable(f"No run or model {'used' if is_certain else 'is known to have used'} {name}.")
         return
     yield printable(f"Used {name}:")
     rows = [

@@ -1,17 +1,17 @@
-"""The key and the read options that a version inherits from its predecessor, or lacks."""
+"""The key and the read options that a version inherits from its predecessor, or lacks, and the types that change."""
 
 from __future__ import annotations
 
 import functools
 import logging
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, NoReturn
 
 import msgspec
 
 from replica.datasets.content.data import Data
 from replica.datasets.content.errors import ContentError
-from replica.datasets.content.manifest import MANIFEST, Manifest
+from replica.datasets.content.manifest import MANIFEST, File, Manifest
 from replica.datasets.content.options import ReadOptions, read_options
 from replica.datasets.interfaces import Artifact
 
@@ -60,6 +60,22 @@ class Predecessor:
                 ", ".join(f"{name}={value!r}" for name, value in omitted.items()),
             )
 
+    def warn_of_new_types(self, given: ReadOptions | Mapping[str, Any] | None, new: Manifest) -> None:
+        """Log each column whose type differs from the predecessor's, unless the caller has declared it."""
+        if self._version is None:
+            return
+        old_types, declared = _column_types(self.manifest), read_options(given).types
+        for name, kind in _column_types(new).items():
+            if old_types.get(name, kind) != kind and name not in declared:
+                _log.warning(
+                    "the column %r is %s in %s, and %s in the new version. A spreadsheet may have rewritten its "
+                    "values: correct them, or declare the type with the option types (--type)",
+                    name,
+                    old_types[name],
+                    self._version.name,
+                    kind,
+                )
+
     def _omitted(self, given: ReadOptions) -> dict[str, Any]:
         options = self.manifest.options
         parsing = {} if self._is_frame else msgspec.to_builtins(options)
@@ -70,3 +86,23 @@ class Predecessor:
         if types := {column: kind for column, kind in options.types.items() if column not in given.types}:
             omitted["types"] = types
         return omitted
+
+
+def _column_types(manifest: Manifest) -> dict[str, str]:
+    """Return the types of a table's columns, or of those of its samples' metadata. No file is read."""
+    if manifest.samples is not None and manifest.samples.metadata is not None:
+        manifest = msgspec.structs.replace(manifest.samples.metadata, files=manifest.files)
+    if not manifest.format:
+        return {}
+    from replica.datasets.content.table import Table
+
+    def refuse(file: File) -> NoReturn:
+        raise ContentError(f"the manifest does not describe {file.name}")
+
+    try:
+        schema = Table(manifest, refuse).schema
+    except ContentError as error:
+        _log.warning("the types of the columns were not compared: %s", error)
+        return {}
+    # The same text has another Arrow type when it comes from another library.
+    return {field.name: str(field.type).replace("large_", "") for field in schema}

@@ -19,7 +19,9 @@ from replica.metadata.assets.references import Resolver
 from replica.metadata.assets.versions import AssetStore, validate_asset_name
 from replica.metadata.errors import InvalidValue, NotFound
 from replica.metadata.model import ARCHIVED, PUBLISHED, Artifact, AssetKind, Bump, Ref
+from replica.metadata.objects.input_records import PUBLISHED_IN_TAG, PUBLISHED_TYPES, enclosing_run
 from replica.metadata.objects.reader import ObjectReader
+from replica.metadata.objects.tags import TagStore
 from replica.metadata.objects.writer import ObjectWriter
 from replica.metadata.storage.artifact_root import RootAccess
 from replica.metadata.storage.database import Database
@@ -43,12 +45,13 @@ class ContentStore:
         assets: AssetStore,
         resolver: Resolver,
         *,
+        tags: TagStore,
         progress_bar: Callable[[str], AbstractContextManager[Callable[[int, int], None]]],
     ) -> None:
         self._db, self._progress_bar = db, progress_bar
         self._reader, self._writer = reader, writer
         self._assets = assets
-        self._resolver = resolver
+        self._resolver, self._tags = resolver, tags
 
     async def open(
         self, ref: str | Ref, *, at: int | None, cache: Cache | None, storage_options: Mapping[str, Any] | None
@@ -100,7 +103,8 @@ class ContentStore:
                 and must not change, which is logged as a warning unless ``copy`` is False.
             unique: False lets an annotation have several rows per key, such as the boxes of an image.
             inherit: True takes the key and the read options that are not given from the asset's latest version.
-                Otherwise any that are left out are logged as a warning, unless ``inherit`` is False.
+                Otherwise any that are left out are logged as a warning, unless ``inherit`` is False. True also
+                warns of each column whose type has changed.
 
         Raises:
             InvalidValue: the asset is of another kind.
@@ -117,7 +121,7 @@ class ContentStore:
                 raise InvalidValue(f"{given} describes how to read the data, so it needs data=")
             if key is not None:
                 raise InvalidValue("key= names columns of the data, so it needs data=")
-            return await self._assets.create_draft(kind, name, of, uri=uri, digest=digest, properties=properties)
+            return await self._create_draft(kind, name, of, uri=uri, digest=digest, properties=properties)
         if digest:
             raise InvalidValue("the digest is computed from data=, so leave digest= out")
         with extra("data", "numpy", "pyarrow"):
@@ -135,6 +139,7 @@ class ContentStore:
         columns = key_of(known if kind in {"annotation", "split"} else [], key)
         latest = None if inherit is False else await self._latest(kind, name, revision)
         previous = Predecessor(latest, storage_options, is_frame=is_frame)
+        own_options = options
         if inherit:
             options = await asyncio.to_thread(previous.complete, options)
             if key is None and previous.manifest.key:
@@ -147,10 +152,19 @@ class ContentStore:
         if copy is None and (note := in_place_note(data, location)):
             _log.warning("%s. Pass copy=True to publish a copy, or copy=False", note)
         await asyncio.to_thread(previous.warn_of_omissions, options, manifest, has_key=key is not None or bool(columns))
+        if inherit:
+            await asyncio.to_thread(previous.warn_of_new_types, own_options, manifest)
         with_manifest = {**(properties or {}), MANIFEST: manifest.as_property()}
-        return await self._assets.create_draft(
+        return await self._create_draft(
             kind, name, parts, register=managed, uri=location, digest=found, properties=with_manifest
         )
+
+    async def _create_draft(self, kind: AssetKind, name: str, of: Iterable[Ref], **fields: Any) -> Artifact:
+        """Create a draft, and record the run inside which that happens: its inputs may have gone into the draft."""
+        draft = await self._assets.create_draft(kind, name, of, **fields)
+        if draft.type in PUBLISHED_TYPES and (run := enclosing_run()) is not None:
+            await self._tags.tag(draft, {PUBLISHED_IN_TAG: run})
+        return draft
 
     async def _latest(self, kind: AssetKind, name: str, revision: int) -> Artifact | None:
         """Return an asset's newest published version, or else its newest archived one."""

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import defaultdict, deque
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
 from typing import Final
 
@@ -13,29 +14,47 @@ from replica.datasets.interfaces import ANNOTATION, REPAIR, SPLIT
 from replica.metadata.assets.stages import ACTIVE_STAGES, stage_of
 from replica.metadata.backend import Backend
 from replica.metadata.batching import map_concurrently
-from replica.metadata.errors import InvalidValue
+from replica.metadata.errors import InvalidValue, NotFound
 from replica.metadata.model import (
     DATASET_REFERENCE_TYPE,
     DETAILS_PROPERTY,
     LOGGED_MODEL_TYPE,
     MODEL_STAGE_TAG,
-    MODEL_TYPE,
     PURGED,
     RESERVED,
     AnyObject,
     Artifact,
     Edge,
+    EdgeKind,
     Execution,
     Ref,
     TypeDef,
 )
+from replica.metadata.objects.input_records import (
+    OF_CHILD,
+    PUBLISHED_IN_TAG,
+    PUBLISHED_TYPES,
+    input_key,
+    input_tag,
+    is_data_version,
+    run_key,
+)
 from replica.metadata.query.candidates import EDGE_BATCH
 from replica.metadata.query.lineage import NODES_MAX, LineageWalker
+from replica.metadata.query.untraced import describe_orphans, describe_unversioned_uses
 from replica.metadata.results import Lineage
-from replica.metadata.storage.keys import ALIAS, EdgeCode
+from replica.metadata.storage.index_keys import entry_owner
+from replica.metadata.storage.keys import ALIAS, EdgeCode, trailing_id
 
 VIA_MAX: Final = 8
 """Of a longer path, only the end is named."""
+
+DELETED_RUN: Final = "(a deleted run)"
+"""Stands in ``via`` for a run of which only the record of its inputs is left."""
+
+_TO_PARENT: Final = "part"
+_TO_CHILD: Final = "parent"
+"""The kinds that this search gives to the two directions between a parent run and its child."""
 
 _Paths = dict[int, tuple[str, ...]]
 """The objects that a traversal has reached, each with the names of the artifacts on its way."""
@@ -72,6 +91,8 @@ class Impact(msgspec.Struct, frozen=True, kw_only=True):
     complete: bool
     """False if ``nodes_max`` stopped the search."""
     revision: int
+    unfollowed: tuple[str, ...] = ()
+    """A sentence about each place where there may be further uses, such as a model whose run is unknown."""
 
 
 class ImpactReader:
@@ -83,14 +104,15 @@ class ImpactReader:
     async def impact(self, ref: Ref, *, at: int | None = None, nodes_max: int = NODES_MAX) -> Impact:
         """Return the runs and models that used a version, also through packages, derived data, models and forks.
 
-        Using only its annotations or splits counts too, unless they were used with another version of the data.
-        So does a data set that MLflow's client logged under the version's name, such as ``iris@1.0.0``, and the
-        logged model from which it was registered.
+        It follows a run to its children and its parent, to the versions that were published inside it, and through
+        the records that a deleted run has left. Using only its annotations or splits counts too, unless they were used
+        with another version of the data. So does a data set that MLflow's client logged under the version's name, such
+        as ``iris@1.0.0``, and the logged model from which it was registered.
 
         Raises:
             InvalidValue: it is not an artifact.
         """
-        graph = await self._read_downstream(ref, at, nodes_max)
+        graph, types = await self._read_downstream(ref, at, nodes_max)
         version = graph.nodes[graph.root]
         if not isinstance(version, Artifact):
             raise InvalidValue(f"{version.label} is not an artifact, so nothing can have used it")
@@ -102,7 +124,14 @@ class ImpactReader:
             for reader, found in zip(readers, sources, strict=True)
             if version.asset and any(each.asset == version.asset and each.id != version.id for each in found)
         }
-        affected, repaired, repairs = _partition(graph, notes, with_sibling)
+        children = list({edge.target for edge in graph.edges if edge.kind == _TO_CHILD})
+        inputs = await self._backend.reader.neighbour_ids(children, EdgeCode.INPUTS, graph.revision)
+        affected, repaired, repairs = _partition(graph, notes, with_sibling, {run for run in children if inputs[run]})
+        unversioned, orphans = await asyncio.gather(
+            describe_unversioned_uses(self._backend, types, version, graph.revision),
+            describe_orphans(self._backend, types, version, {version.id, *affected}, graph.revision, most=nodes_max),
+        )
+        ends = [f"the search reached its limit at {_name(graph.nodes[each])}" for each in sorted(graph.cut)]
         models, runs = await self._describe(graph, affected)
         repaired_models, repaired_runs = await self._describe(graph, repaired)
         return Impact(
@@ -114,50 +143,89 @@ class ImpactReader:
             repaired_runs=repaired_runs,
             complete=not graph.cut,
             revision=graph.revision,
+            unfollowed=(*unversioned, *orphans, *ends),
         )
 
-    async def _read_downstream(self, ref: Ref, at: int | None, nodes_max: int) -> Lineage:
-        """Return the downstream lineage, with the uses that no edge records."""
+    async def _read_downstream(self, ref: Ref, at: int | None, nodes_max: int) -> tuple[Lineage, list[TypeDef]]:
+        """Return the downstream lineage with the uses that it omits, and the store's types."""
         walk = partial(self._walker.lineage, direction="down", hops=NODES_MAX)
         graph = await walk(ref, at=at, nodes_max=nodes_max)
+        types = await self._backend.types.types_at(graph.revision, None)
         nodes, edges, cut = dict(graph.nodes), list(graph.edges), set(graph.cut)
 
-        async def attach(source: int, target: int) -> None:
-            if target not in nodes:
+        async def attach(edge: Edge) -> None:
+            if edge.target not in nodes:
                 if len(nodes) >= nodes_max:
-                    cut.add(source)
+                    cut.add(edge.source)
                     return
-                more = await walk(target, at=graph.revision, nodes_max=nodes_max - len(nodes))
+                try:
+                    more = await walk(edge.target, at=graph.revision, nodes_max=nodes_max - len(nodes))
+                except NotFound:  # its tags outlast a deleted object for a moment
+                    return
                 nodes.update(more.nodes)
                 edges.extend(more.edges)
                 cut.update(more.cut)
-            edges.append(Edge(source=source, target=target, kind="dependency"))
+            edges.append(edge)
 
-        reference_types: list[TypeDef] = []
         visited: set[int] = set()
         while sources := [each for each in nodes.values() if each.id not in visited]:
             visited.update(nodes)
-            if not reference_types and any(map(_is_data_version, sources)):
-                types = await self._backend.types.types_at(graph.revision, "artifact")
-                reference_types = [each for each in types if each.name == DATASET_REFERENCE_TYPE]
-            found = await map_concurrently(partial(self._read_implied, graph, reference_types), sources, EDGE_BATCH)
-            for source, targets in zip(sources, found, strict=True):
-                for target in targets:
-                    await attach(source.id, target)
-        return msgspec.structs.replace(graph, nodes=nodes, edges=tuple(edges), cut=frozenset(cut))
+            found = await map_concurrently(partial(self._read_implied, graph, types), sources, EDGE_BATCH)
+            await map_concurrently(attach, [edge for implied in found for edge in implied], EDGE_BATCH)
+        return msgspec.structs.replace(graph, nodes=nodes, edges=tuple(edges), cut=frozenset(cut)), types
 
-    async def _read_implied(self, graph: Lineage, reference_types: list[TypeDef], node: AnyObject) -> list[int]:
-        """Return the ids of what depends on an object without an edge: its uses through MLflow."""
-        reader = self._backend.reader
-        if _is_data_version(node):
-            return sorted(await reader.ids_by_name(reference_types, [_name(node)], graph.revision))
-        # The logged model of a later version is in the graph already, as an output of the same run.
-        if node.id != graph.root or DETAILS_PROPERTY not in node.custom:
+    async def _read_implied(self, graph: Lineage, types: list[TypeDef], node: AnyObject) -> list[Edge]:
+        """Return edges to what depends on an object outside the lineage. `space.provenance` mirrors these paths."""
+        if isinstance(node, Execution):
+            return await self._read_relatives(node, types, graph.revision)
+        if not isinstance(node, Artifact) or not (node.id == graph.root or is_data_version(node)):
             return []
-        sources = await reader.neighbours(node, EdgeCode.DEPENDENCIES, graph.revision, Artifact)
-        logged = [each.id for each in sources if each.type == LOGGED_MODEL_TYPE]
-        consumers = await reader.neighbour_ids(logged, EdgeCode.CONSUMERS, graph.revision)
-        return [run for runs in consumers.values() for run in runs]
+        by_mlflow, recorded = await asyncio.gather(
+            self._read_mlflow_uses(node, types, graph.revision), self._read_recorded_uses(node, types, graph.revision)
+        )
+        return [Edge(source=node.id, target=each, kind="dependency") for each in by_mlflow] + recorded
+
+    async def _read_relatives(self, run: Execution, types: list[TypeDef], revision: int) -> list[Edge]:
+        """Return edges to a run's children, its parent, and the versions that were published inside it."""
+        db, keys = self._backend.db, self._backend.keys
+        published = [each.number for each in types if each.name in PUBLISHED_TYPES]
+        prefixes = [keys.edges_of(run.id, EdgeCode.CHILD_RUNS), keys.edges_of(run.id, EdgeCode.PARENT_RUN)]
+        prefixes += [keys.tagged_with(number, PUBLISHED_IN_TAG, run_key(run)) for number in published]
+        children, parents, *versions = await db.fetch_prefixes(prefixes, revision)
+        edge = partial(Edge, source=run.id)
+        edges = [edge(target=entry_owner(item.key), kind="output") for items in versions for item in items]
+        edges += [edge(target=trailing_id(item.key), kind=_TO_PARENT) for item in parents]
+        return edges + [edge(target=trailing_id(item.key), kind=_TO_CHILD) for item in children]
+
+    async def _read_recorded_uses(self, artifact: Artifact, types: list[TypeDef], revision: int) -> list[Edge]:
+        """Return edges to the objects that a deleted run had linked to an artifact."""
+        key, keys = input_key(artifact), self._backend.keys
+        lookups: list[tuple[int, str, EdgeKind]] = [
+            (each.number, key, "dependency") for each in types if each.kind != "context"
+        ]
+        lookups += [(each.number, key + OF_CHILD, _TO_PARENT) for each in types if each.kind == "execution"]
+        prefixes = [keys.tagged_with(number, input_tag(key), value) for number, value, _ in lookups]
+        return [
+            Edge(source=artifact.id, target=entry_owner(item.key), kind=kind, role=DELETED_RUN)
+            for (_, _, kind), items in zip(
+                lookups, await self._backend.db.fetch_prefixes(prefixes, revision), strict=True
+            )
+            for item in items
+        ]
+
+    async def _read_mlflow_uses(self, artifact: Artifact, types: list[TypeDef], revision: int) -> list[int]:
+        reader = self._backend.reader
+        if is_data_version(artifact):
+            references = [each for each in types if each.name == DATASET_REFERENCE_TYPE]
+            return sorted(await reader.ids_by_name(references, [_name(artifact)], revision))
+        # This is the root. The logged model of a later version is in the graph already, as an output of the same run.
+        if DETAILS_PROPERTY not in artifact.custom:
+            return []
+        sources = await reader.neighbours(artifact, EdgeCode.DEPENDENCIES, revision, Artifact)
+        logged = [each for each in sources if each.type == LOGGED_MODEL_TYPE]
+        consumers = await reader.neighbour_ids([each.id for each in logged], EdgeCode.CONSUMERS, revision)
+        recorded = [edge.target for each in logged for edge in await self._read_recorded_uses(each, types, revision)]
+        return [run for runs in consumers.values() for run in runs] + recorded
 
     async def _read_sources(self, revision: int, identity: int) -> list[Artifact]:
         """Return an object's inputs or dependencies, and the parts of the packages among them."""
@@ -195,7 +263,9 @@ class ImpactReader:
         )
 
 
-def _partition(graph: Lineage, notes: set[int], with_sibling: set[int]) -> tuple[_Paths, _Paths, list[int]]:
+def _partition(
+    graph: Lineage, notes: set[int], with_sibling: set[int], with_inputs: set[int]
+) -> tuple[_Paths, _Paths, list[int]]:
     """Return what used the root, what used only its repairs, and these repairs.
 
     ``notes`` are the annotations and splits, and ``with_sibling`` their readers that have another version of the data.
@@ -205,41 +275,47 @@ def _partition(graph: Lineage, notes: set[int], with_sibling: set[int]) -> tuple
     def is_repair(_: int, target: int) -> bool:
         return REPAIR in nodes[target].custom and nodes[target].type == nodes[root].type
 
-    repairs = _reach(graph, root, is_repair)
-    with_repair = _reach(graph, root, lambda source, target: source != root or target in repairs)
+    repairs = _reach(graph, root, is_repair, with_inputs)
+    with_repair = _reach(graph, root, lambda source, target: source != root or target in repairs, with_inputs)
     with_repaired_data = {edge.target for edge in graph.edges if edge.source in repairs}
 
     def is_use(source: int, target: int) -> bool:
         has_other_data = target in with_sibling or target in with_repaired_data
         return target not in repairs and not (source in notes and has_other_data)
 
-    affected = _reach(graph, root, is_use)
+    affected = _reach(graph, root, is_use, with_inputs)
     return affected, {each: path for each, path in with_repair.items() if each not in affected}, list(repairs)
 
 
-def _reach(graph: Lineage, start: int, follows: Callable[[int, int], bool]) -> _Paths:
-    """Return the shortest paths from an object along some of the edges."""
-    targets = defaultdict(list)
+def _reach(graph: Lineage, start: int, follows: Callable[[int, int], bool], with_inputs: Collection[int]) -> _Paths:
+    """Return the shortest paths from an object along some of the edges.
+
+    What a parent run has from one child does not pass on to the children in ``with_inputs``: a trial of a sweep that
+    has logged its own data did not use another trial's.
+    """
+    edges = defaultdict(list)
     for edge in graph.edges:
         if follows(edge.source, edge.target):
-            targets[edge.source].append(edge.target)
+            edges[edge.source].append(edge)
     paths: _Paths = {start: ()}
-    queue = deque([start])
+    seen = {(start, False)}
+    queue = deque[tuple[int, bool, tuple[str, ...]]]([(start, False, ())])
     while queue:
-        source = graph.nodes[queue.popleft()]
-        path = paths[source.id]
-        if source.id != start and isinstance(source, Artifact) and source.type != DATASET_REFERENCE_TYPE:
-            path = (*path, _name(source))[-VIA_MAX:]
-        for target in targets[source.id]:
-            if target not in paths:
-                paths[target] = path
-                queue.append(target)
+        identity, is_from_child, path = queue.popleft()
+        source = graph.nodes[identity]
+        if identity != start and isinstance(source, Artifact) and source.type != DATASET_REFERENCE_TYPE:
+            path = (*path, _name(source))
+        for edge in edges[identity]:
+            if is_from_child and edge.kind == _TO_CHILD and edge.target in with_inputs:
+                continue
+            state = edge.target, edge.kind == _TO_PARENT or (is_from_child and edge.kind == _TO_CHILD)
+            if state not in seen:
+                seen.add(state)
+                longer = (*path, DELETED_RUN) if edge.role == DELETED_RUN else path
+                paths.setdefault(edge.target, longer[-VIA_MAX:])
+                queue.append((*state, longer[-VIA_MAX:]))
     del paths[start]
     return paths
-
-
-def _is_data_version(node: AnyObject) -> bool:
-    return isinstance(node, Artifact) and bool(node.asset) and node.type != MODEL_TYPE
 
 
 def _is_model(artifact: Artifact) -> bool:

@@ -22,6 +22,7 @@ from replica.metadata.model import FILE_TYPE, RESERVED, Artifact, Execution
 from replica.metadata.objects.reader import decode_edge
 from replica.metadata.objects.staging import roll_back_dead
 from replica.metadata.space.planner import Planner, Scope, Step
+from replica.metadata.space.provenance import ProvenanceKeeper
 from replica.metadata.space.reports import Deletion, Progress, ignore_progress
 from replica.metadata.storage.transaction import OPERATIONS_MAX, TransactionBuilder
 
@@ -72,7 +73,9 @@ class PlanExecutor:
             try:
                 steps = await planner.plan(await select(revision))
                 self.traced.update(step.node.obj.id for step in steps if step.node.has_traces)
-                await self._preserve_forks(steps, revision)
+                forks = await self._preserve_forks(steps, revision)
+                if not report.dry_run:
+                    await ProvenanceKeeper(self._backend, revision).preserve(steps, forks)
                 await self._execute(steps)
             except _PlanOutdated:
                 continue
@@ -90,8 +93,11 @@ class PlanExecutor:
     def _done(self) -> int:
         return 0 if self._report.dry_run else len(self._report.deleted) + len(self._report.purged)
 
-    async def _preserve_forks(self, steps: list[Step], revision: int) -> None:
-        """Report the forks that outlive their source, and give them their beginnings before anything is deleted."""
+    async def _preserve_forks(self, steps: list[Step], revision: int) -> dict[int, int]:
+        """Report the forks that outlive their source, and give them their beginnings before anything is deleted.
+
+        Returns the source of every fork.
+        """
         runs = {step.node.obj.id: step.node.obj for step in steps if isinstance(step.node.obj, Execution)}
         sources = await read_forks(self._backend, runs.values(), revision)
         staying = [fork for fork in sources if fork not in runs]
@@ -102,6 +108,7 @@ class PlanExecutor:
                 except NotFound:
                     raise _PlanOutdated from None
             self._report.forks[fork.id] = fork.label
+        return sources
 
     async def _execute(self, steps: list[Step]) -> None:
         backend, report, done = self._backend, self._report, 0

@@ -287,7 +287,7 @@ class Recorder:
         """Record that the run used an artifact. An archived one is recorded too, with a warning.
 
         It is given as itself, by id, as `AsyncMetadata.resolve` takes it, or as `AsyncMetadata.open` returns it.
-        It has one role in a run: a second one replaces the first, with a warning.
+        Logging it again with another role adds that role, as in ``train,test``.
 
         A name that can move, such as an alias, is resolved by the upload, with a warning.
         """

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 import os
+import weakref
 from collections.abc import Iterable, Mapping
 from functools import partial
 from types import TracebackType
@@ -17,6 +18,7 @@ from replica.metadata.delegation import delegate, facade
 from replica.metadata.errors import InvalidValue, WrongState
 from replica.metadata.lifecycle.records import ERROR_CHARACTERS_MAX, Begin, End
 from replica.metadata.model import CANCELED, COMPLETE, FAILED, RUN_TYPE, Artifact, Execution
+from replica.metadata.objects.input_records import enter_run, run_key
 from replica.metadata.tracking.artifacts.file_queue import FileQueue
 from replica.metadata.tracking.capture.output_capture import OutputCapture
 from replica.metadata.tracking.links import find_console, run_url
@@ -146,7 +148,22 @@ class Run:
         self._console = await find_console(self._backend, self._role.header)
         if self._spec.config.capture_output:
             self._capture = self._role.capture_output()
+        self._enter_context()
         return self
+
+    def _enter_context(self) -> None:
+        """Attribute the versions that the calling thread or task publishes to this run, until it ends."""
+        reference = weakref.ref(self)
+
+        def key() -> str | None:
+            if (run := reference()) is None or run.ended:
+                return None
+            if (execution := run._role.execution) is not None:
+                return run_key(execution)
+            begin = run._role.header.begin
+            return None if begin is None else begin.external_id
+
+        enter_run(key)
 
     def _stop_capture(self) -> None:
         """Store the rest of the output. This blocks, and precedes the end of the run."""

@@ -59,6 +59,7 @@ from replica.metadata.model import (
     AnyObject,
     Artifact,
     Execution,
+    join_roles,
 )
 from replica.metadata.objects import staging
 from replica.metadata.objects.params import put_params, write_params
@@ -165,7 +166,6 @@ class Uploader:
         self._prune_problem = ""
         self._late_inputs: set[str] = set()
         self._checked_inputs: set[int] = set()
-        self._inputs_with_replaced_role: set[int] = set()
         self._shared = RunOutputs() if shared is None else shared
         self._outputs = OutputRegistrar(report, self._shared, replay=replay)
         self._for_files: Uploader | None = None
@@ -598,28 +598,13 @@ class Uploader:
                         used = found.id
                     await require_input(backend, self.header, record, used, replay=self._replay)
                     await backend.types.expect_kind(used, "artifact")
-                    await backend.writer.link(txn, "input", used, run, role)
+                    edge = await txn.peek(backend.keys.edge_at(run, EdgeCode.INPUTS, used))
+                    roles = join_roles("" if edge is None else edge.value.decode(), role)
+                    await backend.writer.link(txn, "input", used, run, roles)
                     await self._warn_if_archived(found, txn.revision)
-                    await self._warn_if_role_changes(txn, found, role)
             txn.touched[run] = None
 
         return {Params: "log parameters", Tags: "tag"}.get(type(record), "put input"), write
-
-    async def _warn_if_role_changes(self, txn: TransactionBuilder, found: AnyObject | None, role: str) -> None:
-        """Warn once if an input loses the role that it had in the run."""
-        if found is None or found.id in self._inputs_with_replaced_role:
-            return
-        edge = await txn.peek(self.backend.keys.edge_at(self.header.id, EdgeCode.INPUTS, found.id))
-        earlier = "" if edge is None else edge.value.decode()
-        if earlier and earlier != role:
-            self._inputs_with_replaced_role.add(found.id)
-            logger.warning(
-                "run %s: the input %s has one role, so %r replaces %r. To keep both, log one role that names both",
-                self.header.id,
-                found.label,
-                role,
-                earlier,
-            )
 
     async def _warn_if_archived(self, found: AnyObject | None, revision: int) -> None:
         """Warn once if an input is archived, or is a package with an archived part."""

@@ -82,13 +82,13 @@ def test_a_model_uri_of_mlflow_gets_a_hint(md):
         md.resolve("models:/net/1")
 
 
-def test_a_replaced_role_is_reported_once(md, train, caplog):
+def test_an_input_keeps_all_of_its_roles(md, train, caplog):
     version = md.publish(md.draft("dataset", "d"))
     with md.execution("Train") as run:
-        for role in ("", "train", "train", "test", "train", "test"):
+        for role in ("", "train", "train", "test", "", "train", "test"):
             run.log_input(version, role=role)
-    (warning,) = caplog.messages
-    assert "'test' replaces 'train'" in warning
+    assert [edge.role for edge in md.edges(version.id)] == ["train,test"]
+    assert not caplog.messages
 
 
 def test_asyncio_reports_an_alias_that_is_resolved_by_the_upload(md, train, caplog):

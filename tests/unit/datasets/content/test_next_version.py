@@ -71,3 +71,27 @@ def test_the_option_missing_applies_to_text_and_numbers(table):
     data = table("r.csv", "name,size\nNA,-999\nAnn,3\nBo,n.a.\n", missing=["NA", "-999", "n.a."])
     assert data.to_arrow().to_pydict() == {"name": [None, "Ann", "Bo"], "size": [None, 3, None]}
     assert (data.manifest.layout, table("r.csv", "a,b\n1,2\n").manifest.layout) == (4, 2)
+
+
+def test_inheriting_warns_of_each_column_whose_type_has_changed(md, tmp_path, caplog):
+    (path := tmp_path / "t.csv").write_text("id,zip,day,n\n1,02134,2021-03-04,1\n2,73301,2021-03-05,2\n")
+    publish(md, data=path, key="id")
+    path.write_text("id,zip,day,n\n1,2134,3/4/2021,1\n2,73301,3/5/2021,2\n")
+    publish(md, data=path, inherit=True, options={"types": {"n": "string"}})
+    assert [message.partition(" in the new")[0] for message in caplog.messages] == [
+        "the column 'zip' is string in d@1.0.0, and int64",
+        "the column 'day' is date32[day] in d@1.0.0, and string",
+    ]
+
+
+@pytest.mark.parametrize("suffix", ["parquet", "jsonl", "arrow"])
+def test_and_of_none_that_has_not(md, tmp_path, caplog, suffix):
+    frame = pytest.importorskip("pandas").DataFrame({"id": [1, 2], "name": ["a", "b"], "x": [0.5, 1.5]})
+    path = tmp_path / f"t.{suffix}"
+    writers = {"parquet": frame.to_parquet, "arrow": frame.to_feather}
+    writers.get(suffix, lambda path: frame.to_json(path, orient="records", lines=True))(path)
+    publish(md, data=frame)
+    publish(md, data=path, inherit=True)
+    assert not caplog.text
+    publish(md, data=frame.astype({"id": str}), inherit=True)
+    assert "'id' is int64" in caplog.text

@@ -204,3 +204,23 @@ async def test_data_sets_are_lineage(mlflow, run_id):
     assert (await mlflow.reader.get(run_id)).inputs.dataset_inputs == [used]
     (dataset,) = await mlflow.metadata.find("synod.dataset_reference")
     assert [each.kind for each in await mlflow.metadata.edges(dataset)] == ["input", "input"]
+
+
+@pytest.mark.parametrize("with_experiment", [False, True])
+async def test_a_model_version_keeps_its_inputs_when_its_run_is_collected(mlflow, tmp_path, with_experiment):
+    md = mlflow.metadata
+    data = await md.publish(await md.draft("dataset", "claims"))
+    experiment = await mlflow.experiments.create("fraud")
+    run = (await mlflow.runs.create(experiment)).info.run_id
+    used = [DatasetInput(Dataset(name, "abc", "local", "{}"), []) for name in ("claims@1.0.0", "claims")]
+    await mlflow.logger.log_inputs(run, used, [])
+    await mlflow.registry.models.create("fraud")
+    await mlflow.registry.versions.create("fraud", "s3://models/fraud", run_id=run)
+    await mlflow.registry.models.set_alias("fraud", "production", "1")
+    assert "without saying which version" in (await md.impact(data)).unfollowed[0]
+    await mlflow.runs.set_deleted(run, deleted=True)
+    if with_experiment:
+        await mlflow.runs.set_experiment_deleted(experiment, deleted=True)
+    await md.gc(grace_s=0, artifacts=tmp_path)
+    found = await md.impact(data)
+    assert ([each.name for each in found.models], found.runs) == (["fraud@1"], ())

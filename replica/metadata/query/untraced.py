@@ -1,0 +1,73 @@
+"""What an impact analysis cannot trace: models without any provenance, and uses that name no version."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+
+from replica.metadata.backend import Backend
+from replica.metadata.model import (
+    DATASET_REFERENCE_TYPE,
+    LOGGED_MODEL_TYPE,
+    MODEL_TYPE,
+    PROMPT_TAG,
+    PURGED,
+    Artifact,
+    TypeDef,
+)
+from replica.metadata.objects.input_records import PUBLISHED_IN_TAG, is_data_version, recorded_inputs
+from replica.metadata.storage.keys import EdgeCode, leading_id, trailing_id, type_number, type_range
+
+
+async def describe_unversioned_uses(
+    backend: Backend, types: Sequence[TypeDef], version: Artifact, revision: int
+) -> list[str]:
+    """Describe the data sets that MLflow's client logged under the name of the version's asset."""
+    references = [each for each in types if each.name == DATASET_REFERENCE_TYPE]
+    if not references or not is_data_version(version) or not version.name:
+        return []
+    asset = version.name.rpartition("@")[0]
+    if not await backend.reader.ids_by_name(references, [asset, f"{asset}@latest"], revision):
+        return []
+    return [f"runs of MLflow's client logged the data set {asset} without saying which version"]
+
+
+async def describe_orphans(
+    backend: Backend, types: Sequence[TypeDef], version: Artifact, known: Collection[int], revision: int, *, most: int
+) -> list[str]:
+    """Describe the model versions that are not older than ``version``, and have neither a run nor a known input.
+
+    An earlier release may have deleted their run. Only the newest ``most`` versions are examined.
+    """
+    numbers = {each.name: each.number for each in types}
+    if MODEL_TYPE not in numbers:
+        return []
+    db, keys = backend.db, backend.keys
+    ids: list[int] = []
+    async for page in db.scan(*keys.objects_of(numbers[MODEL_TYPE]), revision, keys_only=True, reverse=True):
+        ids += [trailing_id(item.key) for item in page]
+        if len(ids) > most:
+            break
+    notes = [f"only the newest {most} model versions were searched for some without a run"] if len(ids) > most else []
+    candidates = set(ids[:most]).difference(known)
+    if not candidates:
+        return notes
+    first, last = keys.edges_of(min(candidates)), type_range(keys.edges, numbers[MODEL_TYPE])[1]
+    for item in await db.read_range(first, last, revision, keys_only=True):
+        code = keys.edge_code(item.key)
+        # The logged model from which a version was registered says nothing about its data.
+        has_source = code == EdgeCode.DEPENDENCIES and type_number(trailing_id(item.key)) != numbers.get(
+            LOGGED_MODEL_TYPE
+        )
+        if code == EdgeCode.PRODUCERS or has_source:
+            candidates.discard(leading_id(keys.edges, item.key))
+    models = [
+        each
+        for each in await backend.reader.read_stored(sorted(candidates, reverse=True), revision)
+        if isinstance(each, Artifact) and each.state != PURGED and each.create_time_ms >= version.create_time_ms
+    ]
+    tags = await backend.tags.tags_at([each.id for each in models], revision)
+    return notes + [
+        f"the model {each.name or each.label} has no run, and its inputs are not recorded"
+        for each in models
+        if not recorded_inputs(tags[each.id]) and tags[each.id].keys().isdisjoint({PROMPT_TAG, PUBLISHED_IN_TAG})
+    ]
