@@ -463,12 +463,19 @@ class Data:
             filters = list(filters)
         return Rows(functools.partial(self._materialize, self._select_schema(columns).names, filters), transform)
 
-    def by_file(self, *, transform: Transform | None = None) -> FileSamples:
+    def by_file(self, *, transform: Transform | None = None, all_files: bool = False) -> FileSamples:
         """Return the files, except READMEs and markers, as a sequence of dicts with ``name`` and ``content``.
 
         Class directories add ``label`` and ``label_name``. With metadata files, each row is a sample with its columns.
         A package applies its splits and adds the columns of its annotations, or raises `WrongKey`.
+
+        Args:
+            transform: applied to each sample on access.
+            all_files: list every file on its own, also masks, label files and metadata files. These samples have
+                only the labels of class directories.
         """
+        if all_files:
+            return self._every_file(transform)
         if not self._file_joins:
             files = self._unjoined_files(transform)
             with suppress(NotATable, MissingLibrary):
@@ -479,6 +486,29 @@ class Data:
 
         files = self._unjoined_files(None)
         return JoinedFiles(files, *apply(self._selecting(self._file_joins), files.describe()), transform)
+
+    def _every_file(self, transform: Transform | None) -> FileSamples:
+        base = self._base
+        files = base.files if self._split is None else self._files_of_split()
+        if base._fileset.is_directory:
+            files = tuple(file for file in files if not is_auxiliary(file.name))
+        layout = base.manifest.table or base.manifest.samples
+        return Files(base._fileset, files, transform, layout.classes if layout else None)
+
+    def _files_of_split(self) -> tuple[File, ...]:
+        """Return the files of the split's samples, and those that belong to no sample but lie in its directories."""
+        base, own = self._base, set(self.files)
+        assigned = {file for files in base._split_files.values() for file in files}
+        named = set(splits_by_name(list(base._by_name)).get(self._split or "", ()))
+        companions = base._companions_of(own)
+        return tuple(f for f in base.files if f in own or f in companions or (f.name in named and f not in assigned))
+
+    def _companions_of(self, files: set[File]) -> set[File]:
+        layout, known = self.manifest.samples, self.manifest.files
+        if layout is None:
+            return set()
+        pairs = (pair for numbers in layout.companions.values() for pair in zip(layout.members, numbers, strict=True))
+        return {known[companion] for member, companion in pairs if companion >= 0 and known[member] in files}
 
     def _unjoined_files(self, transform: Transform | None) -> FileSamples:
         base = self._base

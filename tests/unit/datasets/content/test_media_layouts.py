@@ -75,3 +75,17 @@ def test_classes_and_tables_with_similar_names_stay_what_they_are(directory):
     assert directory(files("cat_images/{}.png", "dog_images/{}.png")).classes == ("cat_images", "dog_images")
     with pytest.warns(DataWarning, match="left out of the table"):
         assert directory({"train.csv": "id,b\n1,1\n", "test.csv": "id,b\n1,1\n", "1.png": ""}).is_table
+
+
+def test_all_files_lists_masks_and_label_files_on_their_own(directory):
+    patterns = [
+        f"{kind}/{split}/{{}}.{end}"
+        for kind, end in (("images", "jpg"), ("labels", "txt"))
+        for split in ("train", "val")
+    ]
+    stored = files(*patterns)
+    data = directory(stored | {"README.md": ""})
+    assert len(data.by_file()) == 6
+    assert {each["name"]: each["content"].decode() for each in data.by_file(all_files=True)} == stored
+    listed = data.split("train").by_file(all_files=True, transform=lambda sample: sample["name"])
+    assert sorted(listed) == sorted(name for name in stored if "/train/" in name)
