@@ -13,7 +13,7 @@ from replica.cli.datasets.exploration import diff, profile
 from replica.cli.datasets.impact import impact
 from replica.cli.datasets.progress import progress_reporter
 from replica.cli.datasets.read_options import read_flags
-from replica.cli.datasets.repair import repair
+from replica.cli.datasets.repair import other_version_option, repair
 from replica.cli.datasets.reporting import short_cell, table_errors
 from replica.cli.datasets.stores import open_metadata, open_version, protect_inputs, record_option, recording
 from replica.cli.datasets.versions import publish, read
@@ -68,6 +68,7 @@ _split = click.option("--split", metavar="NAME", help="The split of NAME@VERSION
 @data.command()
 @click.argument("table", callback=_table_source)
 @click.option("--labels", type=_file, multiple=True, help="Labelled rows or cells; repeatable.")
+@other_version_option
 @_constraints
 @_split
 @click.option("--html", type=_output, help="Write a page with the worst cells marked in their rows.")
@@ -93,6 +94,7 @@ def check(
     table: str,
     options: Any,
     labels: tuple[Path, ...],
+    other_version: bool,
     constraints: tuple[Path, ...],
     split: str | None,
     record: bool,
@@ -110,7 +112,8 @@ def check(
 
     Labels train the detector; ten rows help, a hundred help more. Give either corrected rows, with their number (1 is
     the first below the header) in a first column "row", as --rows writes them; or the file that --questions writes,
-    with yes or no in its column "wrong". Both files also keep the labels of earlier rounds.
+    with yes or no in its column "wrong". Both files also keep the labels of earlier rounds. Keep the companion
+    FILE.origin.json beside each file: it identifies the rows.
 
     A constraint is a line such as "ZipCode -> City": rows with the same zip code have the same city.
     """
@@ -126,20 +129,23 @@ def check(
         (source,) = _open_sources([table], split, options, connection, as_json=as_json, also=bool(dataset))
         protect_inputs((html, findings_path, questions_path, rows_path), (source, *labels, *constraints))
         read = read_table(source, options)
-        known = label_files.read_rounds(labels, read)
+        known = label_files.read_rounds(labels, read, other_version=other_version)
         if len(known) and options.empty_rows is None and isinstance(source, str):
             _check_row_numbers(read, int(known.rows.max()))
         found = detect(read, known, _read_lines(constraints), progress=report)
         report("writing results", 0, 1)
+        if isinstance(source, str):
+            checked = label_files.Source(file_name(source))
+        else:
+            checked = label_files.Source(source.name, source.key)
         if html:
-            title = file_name(source) if isinstance(source, str) else source.name
-            html.write_text(render_report(found, title), encoding="utf-8")
+            html.write_text(render_report(found, checked.name), encoding="utf-8")
         if findings_path:
-            label_files.write_findings(findings_path, found)
+            label_files.write_findings(findings_path, found, checked)
         if questions_path:
-            label_files.write_questions(questions_path, found, known)
+            label_files.write_questions(questions_path, found, known, checked)
         if rows_path:
-            label_files.write_rows(rows_path, found, known)
+            label_files.write_rows(rows_path, found, known, checked)
     if record and (dataset or not isinstance(source, str)):
         with table_errors(as_json=as_json):
             _publish(found, dataset or source, split, findings_path, connection, as_json=as_json)

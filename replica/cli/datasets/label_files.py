@@ -3,26 +3,40 @@
 from __future__ import annotations
 
 import csv
+import functools
 import io
 from collections import Counter
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Mapping, Sequence
 from pathlib import Path
+from typing import NamedTuple
 
 import click
+import msgspec
 
 from replica.datasets.detection import Findings, Labels, Table, TableError, read_labels
 from replica.datasets.detection.labels import EMPTY
+from replica.datasets.detection.omissions import Omissions
+from replica.datasets.detection.origin import Origin, origin_path
+from replica.datasets.detection.spreadsheets import ColumnFormats, is_rewrite
 from replica.output import printable
 from replica.spreadsheets import escape_formulas
 from replica.textfiles import TextFileError
 
 
-def read_rounds(paths: Sequence[Path], table: Table) -> Labels:
+class Source(NamedTuple):
+    """What was checked: the name of a version or a file, and the columns of its key."""
+
+    name: str
+    key: tuple[str, ...] = ()
+
+
+def read_rounds(paths: Sequence[Path], table: Table, *, other_version: bool = False, reformat: bool = True) -> Labels:
     """Add up label files. Where they disagree the later one counts, with a note."""
     known = Labels.of(table, None)
     for path in paths:
-        later, earlier = read_labels(path, table), {cell[:2]: cell[2] for cell in known.cells()}
+        later = read_labels(path, table, other_version=other_version, reformat=reformat, warn=warn)
+        earlier = {cell[:2]: cell[2] for cell in known.cells()}
+        _report_replaced(path, table, known, later)
         if count := sum(earlier.get(cell[:2], cell[2]) != cell[2] for cell in later.cells()):
             _note(f"{path} reverses {count} earlier label{'s' * (count > 1)}")
         known += later
@@ -34,16 +48,28 @@ def read_rounds(paths: Sequence[Path], table: Table) -> Labels:
     return known
 
 
-def write_findings(path: Path, found: Findings) -> None:
+def _report_replaced(path: Path, table: Table, known: Labels, later: Labels) -> None:
+    omissions = Omissions()
+    final = {(row, column): right for row, column, wrong, right in (known + later).cells() if wrong}
+    for row, column, wrong, right in known.cells():
+        if wrong and right is not None and final.get((row, column)) != right:
+            omissions.add("earlier corrections that this file replaces: {}", row, table.names[column], right)
+    omissions.report(lambda message: warn(f"{path}: {message}"))
+
+
+def write_findings(path: Path, found: Findings, source: Source) -> None:
     """Write all cells that are probably wrong."""
+    cells = found.worst()
     rows = [
         (str(each.row + 1), each.column, each.value, f"{each.probability:.4f}", _spell(each.suggestion))
-        for each in found.worst()
+        for each in cells
     ]
     _write(path, ("row", "column", "value", "probability", "suggestion"), rows)
+    suggestions = {(each.row, each.column): each.suggestion for each in cells if each.suggestion is not None}
+    _write_origin(path, found.table, rows, suggestions, source)
 
 
-def write_questions(path: Path, found: Findings, known: Labels) -> None:
+def write_questions(path: Path, found: Findings, known: Labels, source: Source) -> None:
     """Write the cells to label next, followed by the labels so far."""
     table = found.table
     kept = (_answers_in(path, table, known) + known).cells()
@@ -53,9 +79,10 @@ def write_questions(path: Path, found: Findings, known: Labels) -> None:
         answer = ("yes", _spell(right)) if wrong else ("no", "")
         rows.append((str(row + 1), table.names[column], table.value(row, column), *answer))
     _write(path, ("row", "column", "value", "wrong", "right"), rows)
+    _write_origin(path, table, rows, _corrections(table, kept), source)
 
 
-def write_rows(path: Path, found: Findings, known: Labels) -> None:
+def write_rows(path: Path, found: Findings, known: Labels, source: Source) -> None:
     """Write the rows to label next, followed by the rows that have been labelled, with their corrections."""
     table, columns = found.table, range(len(found.table.names))
     kept = (_answers_in(path, table, known) + known).cells()
@@ -68,18 +95,35 @@ def write_rows(path: Path, found: Findings, known: Labels) -> None:
     if left_out := len(kept) - len(whole) * len(columns):
         _note(f"{path} cannot hold the {left_out} labels of single cells: keep giving their file with --labels")
     _write(path, ("row", *table.names), rows)
+    _write_origin(path, table, rows, _corrections(table, [each for each in kept if each[0] in whole]), source)
+
+
+def _corrections(table: Table, labels: Sequence[tuple[int, int, bool, str | None]]) -> dict[tuple[int, str], str]:
+    """Return the corrections to record. What a spreadsheet may have rewritten must not pass for the check's own."""
+    formats = functools.cache(lambda column: ColumnFormats(table.columns[column]))
+    return {
+        (row, table.names[column]): right
+        for row, column, wrong, right in labels
+        if wrong and right is not None
+        if not is_rewrite(table.value(row, column), right) and not formats(column).is_damaged(right)
+    }
 
 
 def _answers_in(path: Path, table: Table, known: Labels) -> Labels:
     """Return the labels that were entered into a file that is about to be replaced."""
-    with suppress(TableError, TextFileError, OSError):
-        if path.is_file():
-            labels = read_labels(path, table)
-            # Rows that were written for labelling read as right until one is corrected.
-            new = set(labels.cells()) - set(known.cells())
-            if any(wrong or right is None for _, _, wrong, right in new):
-                return _unless_of_another_table(path, table, labels, len(new))
-    return Labels.of(table, None)
+    nothing = Labels.of(table, None)
+    if not path.is_file():
+        return nothing
+    try:
+        labels = read_labels(path, table, other_version=True, warn=warn)
+    except (TableError, TextFileError, OSError) as error:
+        _note(f"the earlier lines of {path} are not kept as labels ({error})")
+        return nothing
+    # Rows that were written for labelling read as right until one is corrected.
+    new = set(labels.cells()) - set(known.cells())
+    if any(wrong or right is None for _, _, wrong, right in new):
+        return _unless_of_another_table(path, table, labels, len(new))
+    return nothing
 
 
 def _unless_of_another_table(path: Path, table: Table, labels: Labels, new: int) -> Labels:
@@ -101,6 +145,23 @@ def _write(path: Path, header: Sequence[str], rows: Sequence[Sequence[str]]) -> 
         writer = csv.writer(text)
         writer.writerows(map(escape_formulas, row) for row in (header, *rows))
         path.write_text(text.getvalue(), encoding="utf-8-sig", newline="")
+
+
+def _write_origin(
+    path: Path, table: Table, rows: Sequence[Sequence[str]], proposed: Mapping[tuple[int, str], str], source: Source
+) -> None:
+    if not path.is_file():  # a pipe or a terminal
+        return
+    origin = Origin.of(table, (int(row[0]) - 1 for row in rows), proposed, version=source.name, key=source.key)
+    try:
+        origin_path(path).write_bytes(msgspec.json.encode(origin))
+    except OSError as error:
+        warn(f"the companion of {path} was not written, so its rows will be matched by number: {error}")
+
+
+def warn(message: str) -> None:
+    """Print what was left out of a file."""
+    click.echo(f"Warning: {printable(message)}", err=True)
 
 
 def _spell(value: str | None) -> str:

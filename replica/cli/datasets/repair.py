@@ -16,6 +16,10 @@ from replica.output import json_text, printable
 
 _file = click.Path(exists=True, dir_okay=False, path_type=Path)
 
+other_version_option = click.option(
+    "--other-version", is_flag=True, help="Accept label files of another version, and find their rows in this one."
+)
+
 
 @click.command()
 @click.argument("version", metavar="NAME@VERSION")
@@ -27,6 +31,7 @@ _file = click.Path(exists=True, dir_okay=False, path_type=Path)
     metavar="P",
     help="Accept suggestions of at least this probability: those of --accept, or else of the version's last check.",
 )
+@other_version_option
 @click.option("--split", metavar="NAME", help="The split that was checked. The others are kept as they are.")
 @click.option("--type", "types", multiple=True, metavar="COLUMN=TYPE", help="Convert a column that is now clean.")
 @click.option("--reformat", is_flag=True, help="Also apply corrections that look like a spreadsheet's reformatting.")
@@ -42,6 +47,7 @@ def repair(
     labels: tuple[Path, ...],
     accept: Path | None,
     accept_above: float | None,
+    other_version: bool,
     split: str | None,
     types: tuple[str, ...],
     reformat: bool,
@@ -55,6 +61,7 @@ def repair(
     """Apply labelled corrections and accepted suggestions to a table, and publish its next version.
 
     Labels overrule suggestions. All other cells, the column types, the key and the read options stay as they are.
+    Every line that is not applied is reported with its reason.
     """
     if not (labels or accept or types) and accept_above is None:
         raise click.UsageError("give the corrections: --labels FILE, --accept FILE or --accept-above P")
@@ -62,19 +69,27 @@ def repair(
         from replica.cli.datasets import label_files
         from replica.datasets import repair as repairing
         from replica.datasets.detection.lineage import last_check, stored_findings
+        from replica.datasets.detection.omissions import Omissions
         from replica.datasets.detection.readers import read_findings, read_table
 
         data = open_version(metadata, version, split)
         table, findings, sources = read_table(data), [], []
         if accept:
-            findings = read_findings(accept, table)
+            findings = read_findings(
+                accept, table, other_version=other_version, reformat=reformat, warn=label_files.warn
+            )
+            omissions = Omissions()
+            for each in findings:
+                if each.probability < (accept_above or 0):
+                    omissions.add("findings below --accept-above are not applied: {}", each.row, each.column)
+            omissions.report(label_files.warn)
         elif accept_above is not None:
             sources = [last_check(metadata, data)]
             findings = stored_findings(metadata.open(sources[0].id))
         made, corrections = repairing.repair(
             metadata,
             data,
-            label_files.read_rounds(labels, table),
+            label_files.read_rounds(labels, table, other_version=other_version, reformat=reformat),
             [each for each in findings if each.probability >= (accept_above or 0)],
             name=name,
             bump=bump,

@@ -22,9 +22,9 @@ with extra("detection"):
     from replica.datasets.detection.findings import Finding, Findings
     from replica.datasets.detection.labels import Labels
     from replica.datasets.detection.lineage import annotate, wrong_rows
-    from replica.datasets.detection.readers import read_labels, read_table
+    from replica.datasets.detection.readers import read_findings, read_labels, read_table
     from replica.datasets.detection.table import Table, TableError
     from replica.datasets.detection.violations import Violation
 
 __all__ = ["detect", "Detector", "Findings", "Finding", "Dependency", "Violation", "Labels", "Table", "TableError"]
-__all__ += ["read_table", "read_labels", "annotate", "wrong_rows"]
+__all__ += ["read_table", "read_labels", "read_findings", "annotate", "wrong_rows"]

@@ -9,15 +9,18 @@ from typing import Any
 import numpy as np
 from threadpoolctl import threadpool_limits
 
+from replica.datasets.detection.consistency import RowCheck, withdraw_conflicts
 from replica.datasets.detection.constraints import parse
 from replica.datasets.detection.dependencies import Dependency, discover, present_codes
 from replica.datasets.detection.findings import Findings
+from replica.datasets.detection.isolation import isolated_errors
 from replica.datasets.detection.labels import Labels
 from replica.datasets.detection.model import FOLDS, Model, Settings, folds
 from replica.datasets.detection.predictions import Predictions
 from replica.datasets.detection.profile import Profile
 from replica.datasets.detection.progress import Progress, silent
 from replica.datasets.detection.propagation import propagate
+from replica.datasets.detection.signals import Signals
 from replica.datasets.detection.stacking import (
     KINDS,
     UNPREDICTABLE_WEIGHT_MIN,
@@ -54,6 +57,7 @@ class Detector:
             self._model = Model(profile)
         dependencies = discover(self.table, rules, functools.partial(report, "finding dependencies"))
         self._votes = [GroupVote(self.table, each, profile.misplacement.trust) for each in dependencies]
+        self._signals = Signals(self.table)
         self._missing = np.array([present_codes(column) < 0 for column in self.table.columns])
 
     def detect(self, examples: Any = None) -> Findings:
@@ -64,18 +68,21 @@ class Detector:
         """Like `detect`, with other fine-tuning settings. For benchmarks: `Settings` is not a stable interface."""
         table, shape = self.table, self._missing.shape
         self._progress("scoring cells", 0, 1)
+        general = labels.select(~isolated_errors(table, labels))
         with threadpool_limits(limits=1, user_api="blas"):
-            substitutions = Substitutions(table, labels)
+            substitutions = Substitutions(table, general)
             explained = substitutions.explained
             predictions, dependencies, held_out = self._predict(
-                labels, labels.select(~explained), settings, self._progress
+                labels, general, general.select(~explained), settings, self._progress
             )
             substitutions.apply(predictions)
             if explained.sum() >= FOLDS:  # with fewer, cross-validation could not reject what is learned from them
-                self._generalize(substitutions, labels, predictions, held_out, settings)
+                self._generalize(substitutions, general, predictions, held_out, settings)
+        self._signals.apply(general, held_out, predictions, THRESHOLD)
         predictions.apply_labels(labels)
         labelled = np.zeros(shape, dtype=bool)
         labelled[labels.columns, labels.rows] = True
+        withdraw_conflicts(RowCheck(table, dependencies), predictions, labelled, THRESHOLD)
         violations = find_violations(table, self._model.profile.constraints)
         for constraint in violations:
             enforce(table, constraint, predictions.probabilities, labelled, THRESHOLD)
@@ -90,17 +97,18 @@ class Detector:
         )
 
     def _predict(
-        self, labels: Labels, training: Labels, settings: Settings, progress: Progress = silent
+        self, voting: Labels, labels: Labels, training: Labels, settings: Settings, progress: Progress = silent
     ) -> tuple[Predictions, list[Dependency], Floats]:
-        """Train the classifier on some of the labels, and revise its scores with all of them.
+        """Train the classifier on ``training``, and revise its scores by voting and by propagating ``labels``.
 
-        Also returns the dependencies, and the out-of-fold probabilities of the labelled cells.
+        Each set of labels contains the next. Also returns the dependencies, and the out-of-fold probabilities of the
+        cells of ``labels``.
         """
         predictions = Predictions(self.table, self._model.predict(training, settings))
         dependencies = []
         for done, vote in enumerate(self._votes):
             progress("checking dependencies", done, len(self._votes))
-            dependencies.append(vote.apply(labels, predictions))
+            dependencies.append(vote.apply(voting, predictions))
         progress("applying labels", 0, 1)
         held_out = self._calibrate_and_propagate(labels, predictions, settings) if len(labels) else np.zeros(0)
         return predictions, dependencies, held_out
@@ -117,7 +125,7 @@ class Detector:
 
         It can find the pairs that have no label, but it may also learn to suspect rare correct values.
         """
-        general, _, general_held_out = self._predict(labels, labels, settings)
+        general, _, general_held_out = self._predict(labels, labels, labels, settings)
         recoded, targets = substitutions.cross_validate()
         weights = generalization_weights(
             labels,

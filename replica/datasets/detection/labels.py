@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from decimal import Decimal
 from itertools import islice
@@ -19,6 +20,8 @@ NO: Final = frozenset({"no", "n", "false", "0", "right"})
 
 EMPTY: Final = "(empty)"
 """In the column ``right`` of a label file: the cell should be empty."""
+
+CORRECTED_SHARE_MAX: Final = 0.6
 
 SAMPLE_ROWS: Final = 100
 """How many corrected rows `find_reordering` examines."""
@@ -47,7 +50,7 @@ class Labels:
         for row, column, wrong, right in (*self.cells(), *later.cells()):
             was_wrong, known = cells.get((row, column), (False, None))
             cells[row, column] = wrong, known if wrong and was_wrong and right is None else right
-        return self._from_cells((*place, *label) for place, label in cells.items())
+        return self.from_cells((*place, *label) for place, label in cells.items())
 
     def cells(self) -> list[tuple[int, int, bool, str | None]]:
         """Return each label as its row, its column, whether the cell is wrong, and the right value."""
@@ -78,7 +81,7 @@ class Labels:
         cells = []
         for row, values in examples.items():
             for name, value in values.items():
-                cells.append((_parse_row_number(row, table, first=0), position(str(name), table.names), text(value)))
+                cells.append((parse_row_number(row, table, first=0), position(str(name), table.names), text(value)))
         return cls._from_corrections(table, cells)
 
     @classmethod
@@ -88,37 +91,32 @@ class Labels:
         Raises:
             TableError: The header matches neither format, or a row number, column name or answer is invalid.
         """
+        names, rows = row_column_first(names, rows)
         kinds = [name.lower() for name in names]
-        if kinds.count("row") != 1 and kinds[:1] != ["row"]:
-            raise TableError("labels need one column called 'row' with row numbers, starting at 1")
-        if at := kinds.index("row"):
-            names, kinds = _move_to_front(at, names), _move_to_front(at, kinds)
-            rows = [_move_to_front(at, row) for row in rows]
         if not {"column", "wrong"} <= set(kinds):
             columns = [_column_index(name, table) for name in names[1:]]
             if not columns:
                 raise TableError("besides 'row', labels need the table's columns, or 'column' and 'wrong'")
             cells = []
             for row in rows:
-                number = _parse_row_number(row[0], table, first=1)
+                number = parse_row_number(row[0], table)
                 for column, value in zip(columns, row[1:], strict=True):
                     held = table.value(number, column)
-                    cells.append((number, column, held if value in _spellings(held) else _unescaped(value)))
+                    cells.append((number, column, held if value in spellings(held) else unescaped(value)))
             return cls._from_corrections(table, cells)
         found: dict[tuple[int, int], tuple[bool, str | None]] = {}
         for row in rows:
             cell = dict(zip(kinds, row, strict=True))
-            answer = cell["wrong"].strip().lower()
-            if not answer:
+            answer = parse_answer(cell)
+            if answer is None and not cell.get("right", "").strip():
                 continue
-            if answer not in YES | NO:
-                raise TableError(f"row {cell['row']}: 'wrong' must be yes or no, not {cell['wrong']!r}")
             place = locate_cell(table, cell)
             value, right = table.value(*place), parse_correction(cell.get("right", ""))
-            if right is not None and is_date(right) and cell.get("value", value) not in _spellings(value):
+            if right is not None and is_date(right) and cell.get("value", value) not in spellings(value):
                 right = restore_date(right, value, cell["value"])
-            found[place] = answer in YES, right if answer in YES and right != value else None
-        return cls._from_cells((row, column, wrong, right) for (row, column), (wrong, right) in found.items())
+            is_wrong = right != value if answer is None else answer
+            found[place] = is_wrong, right if is_wrong and right != value else None
+        return cls.from_cells((row, column, wrong, right) for (row, column), (wrong, right) in found.items())
 
     def respelt(self, table: Table) -> dict[str, tuple[str, str]]:
         """Return the columns whose corrections only reformat numbers or dates, each with an example.
@@ -144,12 +142,13 @@ class Labels:
                 f"the corrected rows are other rows of the table ({moved}): they were numbered in another order or "
                 "version. Check the table that they were taken from"
             )
-        return cls._from_cells(
+        return cls.from_cells(
             (row, column, table.value(row, column) != value, value) for (row, column), value in last.items()
         )
 
     @classmethod
-    def _from_cells(cls, cells: Iterable[tuple[int, int, bool, str | None]]) -> Labels:
+    def from_cells(cls, cells: Iterable[tuple[int, int, bool, str | None]]) -> Labels:
+        """The inverse of `cells`."""
         known = list(cells)
         return cls(
             np.array([each[0] for each in known], dtype=np.int64),
@@ -159,12 +158,30 @@ class Labels:
         )
 
 
+def row_column_first(
+    names: Sequence[str], rows: Sequence[Sequence[str]]
+) -> tuple[Sequence[str], Sequence[Sequence[str]]]:
+    """Move the column ``row`` of a label file to the front. Raises `TableError`."""
+    kinds = [name.lower() for name in names]
+    if kinds.count("row") != 1 and kinds[:1] != ["row"]:
+        raise TableError("labels need one column called 'row' with row numbers, starting at 1")
+    at = kinds.index("row")
+    return _move_to_front(at, names), [_move_to_front(at, row) for row in rows]
+
+
+def parse_answer(line: Mapping[str, str]) -> bool | None:
+    """Return whether a line calls its cell wrong, or None if it does not say. Raises `TableError`."""
+    answer = line["wrong"].strip().lower()
+    if answer and answer not in YES | NO:
+        raise TableError(f"row {line['row']}: 'wrong' must be yes or no, not {line['wrong']!r}")
+    return answer in YES if answer else None
+
+
 def locate_cell(table: Table, line: Mapping[str, str]) -> tuple[int, int]:
     """Return the row and the column that a line of a file names. Raises `TableError` if it shows another value."""
-    place = _parse_row_number(line["row"], table, first=1), _column_index(line["column"], table)
+    place = parse_row_number(line["row"], table), _column_index(line["column"], table)
     value = table.value(*place)
-    shown = _trim(line.get("value", value))
-    if shown not in map(_trim, _spellings(value)) and not may_be_rewritten(value.strip(), shown):
+    if not shows(line.get("value", value), value):
         raise TableError(
             f"row {line['row']}, column {line['column']!r} holds {value!r} and the label is about "
             f"{line['value']!r}: it belongs to another version of the table"
@@ -172,9 +189,21 @@ def locate_cell(table: Table, line: Mapping[str, str]) -> tuple[int, int]:
     return place
 
 
+def shows(cell: str, value: str) -> bool:
+    """Return True if a cell of a label file is a value, or a spreadsheet's copy of it."""
+    return _trim(cell) in map(_trim, spellings(value)) or may_be_rewritten(value.strip(), _trim(cell))
+
+
+def require_own_rows(table: Table, labels: Labels) -> None:
+    """Raise `TableError` if whole rows correct most of their cells, as those of another table would."""
+    rows, columns = len(set(labels.rows.tolist())), len(table.columns)
+    if min(rows, columns) > 2 and len(labels) == rows * columns and labels.wrong.mean() > CORRECTED_SHARE_MAX:
+        raise TableError("most cells of the corrected rows differ from the table's: they belong to another table")
+
+
 def parse_correction(cell: str) -> str | None:
     """Return the right value that a cell of a file gives, or None if it gives none."""
-    return "" if cell == EMPTY else _unescaped(cell) or None
+    return "" if cell == EMPTY else unescaped(cell) or None
 
 
 def find_reordering(table: Table, corrected: Mapping[tuple[int, int], str]) -> str | None:
@@ -218,13 +247,13 @@ def _is_round(examples: Any) -> bool:
     return isinstance(examples, Labels) or hasattr(examples, "iterrows")
 
 
-def _spellings(value: str) -> set[str]:
+def spellings(value: str) -> set[str]:
     """Return the forms of an unchanged cell in a label file. A spreadsheet may drop a leading apostrophe."""
     escaped = escape_formulas(value)
     return {value, f"'{value}", escaped, escaped if value.startswith("'") else escaped.removeprefix("'")}
 
 
-def _unescaped(cell: str) -> str:
+def unescaped(cell: str) -> str:
     """Return a correction without the apostrophe that kept it from being a formula."""
     return cell[1:] if cell.startswith("'") and escape_formulas(cell[1:]) == cell else cell
 
@@ -233,24 +262,31 @@ def _trim(cell: str) -> str:
     return cell.strip().removeprefix("'")
 
 
+def column_name(label: str, names: Sequence[str]) -> str:
+    """Return the name that a label file means, which may be escaped or in another case; else ``label`` itself."""
+    if label in names:
+        return label
+    with suppress(TableError):
+        return next((name for name in names if label in spellings(name)), None) or names[position(label, names)]
+    return label
+
+
 def _column_index(label: str, table: Table) -> int:
-    """Return the index of a column whose name may have been escaped. Raises `TableError`."""
-    if label not in table.names:
-        label = next((name for name in table.names if label in _spellings(name)), label)
-    return position(label, table.names)
+    return position(column_name(label, table.names), table.names)
 
 
 def _move_to_front(place: int, cells: Sequence[str]) -> list[str]:
     return [cells[place], *cells[:place], *cells[place + 1 :]]
 
 
-def _parse_row_number(row: Any, table: Table, *, first: int) -> int:
+def parse_row_number(row: Any, table: Table | None = None, *, first: int = 1) -> int:
+    """Return the zero-based position of a row. Raises `TableError`, also if ``table`` has no such row."""
     try:
         number = int(row) if isinstance(row, int) else int(Decimal(str(row).strip()))  # spreadsheets write 1.0
         if number != Decimal(str(row).strip()):
             raise ValueError
     except (ArithmeticError, ValueError):
         raise TableError(f"{row!r} is not the number of a row") from None
-    if not first <= number < table.rows + first:
+    if table is not None and not first <= number < table.rows + first:
         raise TableError(f"there is no row {number}: the table has rows {first} to {table.rows + first - 1}")
     return number - first

@@ -1,8 +1,8 @@
 """Label propagation: a table cell's label also holds for identical values, and for those that need the same repair.
 
-The classifier misses frequent errors, which look normal. Propagation has two limits. A value that a functional
-dependency shows to be in the wrong row may be correct in others. A repair (`repairs`) is used only if the labels
-support it and its result is plausible for the column.
+The classifier misses frequent errors, which look normal. Propagation has three limits. A label reaches equal values
+only if something else speaks against them too. A value that a functional dependency shows to be in the wrong row may be
+correct in others. A repair (`repairs`) is used only if the labels support it and its result is plausible.
 """
 
 from __future__ import annotations
@@ -12,28 +12,23 @@ from collections.abc import Sequence
 from typing import Final
 
 import numpy as np
-from rapidfuzz.distance import Indel
 
 from replica.datasets.detection.dependencies import GROUP_MIN
+from replica.datasets.detection.isolation import ColumnEvidence, Label, is_sample
 from replica.datasets.detection.labels import Labels
 from replica.datasets.detection.predictions import Predictions
 from replica.datasets.detection.repairs import Repair, Template, abbreviates, examples_needed, fields_of, repairs
 from replica.datasets.detection.table import Bits, Column, Floats, Table
-from replica.datasets.detection.values import CHARACTERS_MAX, form, is_missing, shape
+from replica.datasets.detection.values import CHARACTERS_MAX, are_similar, form, is_missing, shape
 
 MODEL_WEIGHT: Final = 0.25
 """The weight of the classifier's probability, where one label of a similar cell has weight 1."""
 RELIABLE: Final = 0.75
 """Minimum precision of a repair on the labelled cells that it changes."""
-SIMILAR: Final = 0.6
-"""Minimum similarity at which a wrong value counts as a corruption of the correct one."""
 REPAIRS_MAX: Final = 16
 """Maximum number of repairs applied to one column."""
 PAIRS_MAX: Final = 200
 """Maximum number of distinct labelled errors per column from which repairs are learned."""
-
-Label = tuple[str, bool, str | None]
-"""A labelled value, whether it is wrong, and the right value if it is known."""
 
 
 def propagate(table: Table, labels: Labels, predictions: Predictions) -> None:
@@ -43,7 +38,7 @@ def propagate(table: Table, labels: Labels, predictions: Predictions) -> None:
     for place in np.unique(labels.columns[labels.wrong > 0]).tolist():
         indices = np.flatnonzero(labels.columns == place)
         column_labels = [(table.value(labels.rows[i], place), bool(labels.wrong[i]), labels.right[i]) for i in indices]
-        labelled = _LabelledColumn(table.columns[place], column_labels)
+        labelled = _LabelledColumn(table.columns[place], column_labels, is_table_sampled=is_sample(labels))
         columns[place] = labelled, predictions.contextual[place, labels.rows[indices]].tolist()
         supported = {
             labelled.column.values[code] for code in np.unique(labelled.column.codes[predictions.supported[place]])
@@ -60,13 +55,14 @@ def propagate(table: Table, labels: Labels, predictions: Predictions) -> None:
 class _LabelledColumn:
     """A column with its labels, and the formats of its correct values."""
 
-    def __init__(self, column: Column, labels: Sequence[Label]) -> None:
+    def __init__(self, column: Column, labels: Sequence[Label], *, is_table_sampled: bool) -> None:
         self.column, self.labels = column, labels
         self.right = {right if wrong else value for value, wrong, right in labels if right is not None or not wrong}
         self.right_shapes = {shape(value) for value in self.right if value is not None}
         self.right_forms = {form(value) for value in self.right if value is not None}
         self.counts = dict(zip(column.values, column.counts.tolist(), strict=True))
         self._ranges: dict[str, dict[int, tuple[int, int]]] = {}
+        self.isolated = ColumnEvidence(column, labels, is_table_sampled=is_table_sampled).isolated_values()
 
     def apply(self, repair: Repair, value: str) -> str | None:
         """Return the repaired value, or None if the repair changes nothing or gives an implausible result."""
@@ -91,7 +87,7 @@ class _LabelledColumn:
         """Return True if a wrong value could be correct in another row, unlike a corruption or a placeholder."""
         if is_missing(value) or form(value) not in self.right_forms:
             return False
-        return right is None or _numbers(value) != _numbers(right) or not _similar(value, right)
+        return right is None or _numbers(value) != _numbers(right) or not are_similar(value, right)
 
     def interchangeable(self, value: str, right: str) -> bool:
         """Return True if a wrong value and its correction look like two categories of the column."""
@@ -107,10 +103,6 @@ class _LabelledColumn:
                     low, high = ranges.get(k, (number, number))
                     ranges[k] = min(low, number), max(high, number)
         return self._ranges[wanted]
-
-
-def _similar(one: str, other: str) -> bool:
-    return Indel.normalized_similarity(one[:CHARACTERS_MAX], other[:CHARACTERS_MAX]) >= SIMILAR
 
 
 def _numbers(value: str) -> list[tuple[int, int]]:
@@ -149,6 +141,8 @@ def _by_repair(labelled: _LabelledColumn, place: int, predictions: Predictions) 
         established = examples >= examples_needed(repair) + right
         for code in np.flatnonzero(repaired < 0).tolist():
             value = column.values[code]
+            if value in labelled.isolated and not established:
+                continue
             if (result := labelled.apply(repair, value)) is None:
                 if established and not hits[code] and isinstance(repair, Template) and form(value) == repair.form:
                     unfit.append(code)
@@ -200,6 +194,7 @@ def _by_value(
     # One label cannot tell a swapped value from one that is always wrong, and cannot be cross-validated.
     swapped |= misplaced or 2 * len(column.values) > len(column.codes)
     hits[(hits == 1) & swapped & ~corrupt] = 0
+    hits[[predictions.code(place, value) for value in labelled.isolated]] = 0
     reach = anywhere[column.codes] | ~predictions.supported[place]
     # If a missing value was only ever labelled correct, the column is probably optional.
     gaps = [code for code in np.flatnonzero(misses) if is_missing(column.values[code]) and code not in wrong_codes]
@@ -209,7 +204,7 @@ def _by_value(
     for code, values in corrections.items():
         value, right = column.values[code], min(values)
         # A placeholder hides a different value in each row, so one example does not determine its correction.
-        related = not is_missing(value) and (value[:1].lower() == right[:1].lower() or _similar(value, right))
+        related = not is_missing(value) and (value[:1].lower() == right[:1].lower() or are_similar(value, right))
         if len(values) == 1 and hits[code] and (related or hits[code] > 1 or labelled.right == {right}):
             suggested[code] = predictions.code(place, right)
     predictions.suggest(place, np.where(reach, suggested[column.codes], -1))

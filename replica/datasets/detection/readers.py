@@ -6,6 +6,7 @@ header; blank lines and a title above the header are not counted.
 
 from __future__ import annotations
 
+import logging
 import unicodedata
 import zipfile
 from collections.abc import Mapping
@@ -17,9 +18,11 @@ from replica.datasets.content.cells import read_cells
 from replica.datasets.content.data import Data
 from replica.datasets.content.errors import NotATable, warn_about
 from replica.datasets.content.formats import SUFFIXES, suffix_of
-from replica.datasets.content.options import ReadOptions, read_options
+from replica.datasets.content.options import ReadOptions, Warn, read_options
 from replica.datasets.detection.findings import Finding
-from replica.datasets.detection.labels import Labels, locate_cell, parse_correction
+from replica.datasets.detection.label_reader import LabelReader
+from replica.datasets.detection.labels import Labels
+from replica.datasets.detection.origin import read_origin
 from replica.datasets.detection.table import Table, TableError, text
 from replica.datasets.simple_csv import CsvError, parse_csv
 from replica.textfiles import read_text
@@ -66,38 +69,53 @@ def _normalized(cell: str) -> str:
     return unicodedata.normalize("NFC", cell).replace("\r\n", "\n").replace("\r", "\n")
 
 
-def read_labels(path: str | Path, table: Table) -> Labels:
+def read_labels(
+    path: str | Path, table: Table, *, other_version: bool = False, reformat: bool = True, warn: Warn | None = None
+) -> Labels:
     """Read the labels for a table from a file. Raises `TableError`, `TextFileError` and `OSError`.
 
     There are two formats:
 
     - Whole rows: a column `row`, and the table's columns with the correct values.
     - Single cells: the columns `row`, `column` and `wrong` (yes, no, or empty if unchecked), and optionally `right`
-      with the correct value.
+      with the correct value. A right value that differs from the cell's implies yes.
+
+    Args:
+        path: The file. If ``synod data check`` wrote it, its companion identifies the rows.
+        table: The table to label.
+        other_version: Follow the rows by the companion, even if their numbers contradict this table.
+        reformat: If false, values that a spreadsheet may have rewritten are left out.
+        warn: Receives the lines that were left out, with the reasons. By default they are logged.
     """
     names, rows = read_rows(path)
+    reader = _label_reader(path, table, warn, other_version=other_version, reformat=reformat)
     try:
-        return Labels.from_rows(table, names, rows)
+        return reader.labels(names, rows)
     except TableError as error:
         raise TableError(f"{path}: {error}") from None
 
 
-def read_findings(path: str | Path, table: Table) -> list[Finding]:
-    """Read what is left of a file of ``--findings`` after a review. Raises as `read_labels` does."""
+def read_findings(
+    path: str | Path, table: Table, *, other_version: bool = False, reformat: bool = False, warn: Warn | None = None
+) -> list[Finding]:
+    """Read what is left of a file of ``--findings`` after a review. The arguments and errors are `read_labels`'s.
+
+    A suggestion that was not edited is taken from the file's companion, so a spreadsheet cannot alter it.
+    """
     names, rows = read_rows(path)
     names = [name.lower() for name in names]
     if missing := [name for name in ("row", "column", "value", "suggestion") if name not in names]:
         raise TableError(f"{path} has no column {missing[0]!r}: give a file that --findings wrote")
-    findings = []
-    for cells in (dict(zip(names, row, strict=True)) for row in rows):
-        try:
-            row, column = locate_cell(table, cells)
-            probability = float(cells.get("probability", "").replace(",", ".") or 1)
-        except ValueError as error:
-            raise TableError(f"{path}: {error}") from None
-        suggestion = parse_correction(cells["suggestion"])
-        findings.append(Finding(row, table.names[column], table.value(row, column), probability, suggestion))
-    return findings
+    reader = _label_reader(path, table, warn, other_version=other_version, reformat=reformat)
+    try:
+        return reader.findings([dict(zip(names, row, strict=True)) for row in rows])
+    except ValueError as error:
+        raise TableError(f"{path}: {error}") from None
+
+
+def _label_reader(path: str | Path, table: Table, warn: Warn | None, **options: bool) -> LabelReader:
+    report = warn or partial(logging.getLogger("synod.datasets").warning, "%s")
+    return LabelReader(table, read_origin(Path(path)), lambda message: report(f"{path}: {message}"), **options)
 
 
 def read_rows(path: str | Path) -> tuple[list[str], list[list[str]]]:

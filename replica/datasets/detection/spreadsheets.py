@@ -2,17 +2,29 @@
 
 from __future__ import annotations
 
+import math
 import re
+from collections import Counter
 from contextlib import suppress
 from datetime import UTC, datetime
+from functools import cached_property
 from typing import Final
 
+from replica.datasets.detection.table import Column
+from replica.datasets.detection.values import form as form_of
 from replica.datasets.detection.values import number_of
+
+REWRITTEN: Final = (
+    "corrections that lose digits or have an unusual format are not applied: {}. A spreadsheet may have rewritten "
+    "them. If they are meant, pass reformat=True (--reformat)"
+)
 
 _DATES: Final = ("%Y-%m-%d", "%d-%m-%Y", "%m-%d-%Y", "%d-%m-%y", "%m-%d-%y", "%d-%b-%Y", "%d-%b-%y")
 _OTHER_DATES: Final = ("%b-%d-%Y", "%B-%d-%Y", "%d-%B-%Y", "%Y-%m", "%m-%Y", "%b-%y", "%b-%Y", "%B-%Y")
 _DAYS: Final = ("%d-%b", "%b-%d", "%m-%d", "%d-%m")
 """A spreadsheet takes these for dates of the current year."""
+_NO_YEAR: Final = 1904
+"""Stands for the year of such a date. It is a leap year."""
 _CLOCK: Final = re.compile(r"(?i)(?:^|[T ])(\d{1,2}):(\d\d)(?::(\d\d)(?:\.\d+)?)?(?:\s?([ap])\.?m\.?)?$")
 _SCIENTIFIC: Final = re.compile(r"-?\d(?:[.,](\d+))?E[-+]\d+")
 _ROUNDED: Final = re.compile(r"-?(?=[\d.,]{11})\d+[.,](\d+)")
@@ -21,6 +33,8 @@ CHARACTERS_MAX: Final = 40
 DIGITS_MAX: Final = 15
 """A spreadsheet replaces further digits by zeros."""
 _THOUSANDS: Final = re.compile(r"[+-]?\d{1,3}(?:,\d{3})+(?:\.\d+)?")
+_CURRENCY: Final = re.compile(r"\s?[$\u20ac\u00a3\u00a5]\s?")
+_SYMBOL: Final = re.compile(rf"%|{_CURRENCY.pattern}")
 _DECIMAL_COMMA: Final = str.maketrans(",", ".", ". \u00a0\u202f")
 
 _DAY_ZERO: Final = datetime(1899, 12, 30, tzinfo=UTC)
@@ -40,6 +54,10 @@ def may_be_rewritten(value: str, shown: str) -> bool:
         return False
     if value.endswith("%") and shown.endswith("%"):
         value, shown = value[:-1], shown[:-1]
+    if _CURRENCY.search(value) and _CURRENCY.search(shown):
+        value, shown = _CURRENCY.sub("", value), _CURRENCY.sub("", shown)
+    if value.startswith("(") and value.endswith(")") and shown.startswith("-"):  # an accountant's negative number
+        value = f"-{value[1:-1]}"
     for pattern, notation in ((_SCIENTIFIC, "e"), (_ROUNDED, "f")):
         if digits := pattern.fullmatch(shown):
             rounded = format(number_of(value.replace(",", ".")), f".{len(digits[1] or '')}{notation}")
@@ -49,7 +67,87 @@ def may_be_rewritten(value: str, shown: str) -> bool:
         return False
     if value.isdecimal() and shown.isdecimal():  # a float would take long ids for equal
         return int(value) == int(shown)
-    return bool(shown) and (day == shown_day or bool(_dates(day) & _dates(shown_day)) or may_be_same(day, shown_day))
+    return bool(shown) and (day == shown_day or _may_be_same_day(day, shown_day) or may_be_same(day, shown_day))
+
+
+def is_bare_number_of(value: str, shown: str) -> bool:
+    """Return True if ``shown`` is what a workbook stores for a percentage or an amount of money."""
+    number = number_of(_SYMBOL.sub("", value)) / (100 if value.endswith("%") else 1)
+    return bool(_SYMBOL.search(value)) and math.isclose(number, number_of(shown))
+
+
+def is_rewrite(value: str, shown: str) -> bool:
+    """Like `may_be_rewritten`, but False for the changes that only a person makes."""
+    if value == shown or (value.isdecimal() and shown.isdecimal() and len(shown) > len(value)):
+        return False
+    old, new = ([field.lstrip("0") for field in re.findall(r"\d+", each)] for each in (value, shown))
+    if form_of(value) == form_of(shown) and old != new and sorted(old) == sorted(new):  # day and month were exchanged
+        return False
+    return may_be_rewritten(value, shown) or (value.strip() != value and may_be_same(value.strip(), shown))
+
+
+class ColumnFormats:
+    """How a column spells its values, to recognize a correction that a spreadsheet has spelt otherwise."""
+
+    def __init__(self, column: Column) -> None:
+        self._values = dict(zip(column.values, column.counts.tolist(), strict=True))
+        self._formats = Counter[str]()
+        for value, count in self._values.items():
+            self._formats[_format(value)] += count
+
+    def is_reformatting(self, value: str, right: str) -> bool:
+        """Return True if a correction loses digits, or respells a value in a format that is no more common."""
+        old, new = _format(value), _format(right)
+        is_respelt = old != new and self._formats[new] <= self._formats[old] and may_be_rewritten(value, right)
+        is_foreign_date = not self._formats[new] and is_date(right)
+        return is_respelt or is_foreign_date or has_lost_digits(value, right)
+
+    def is_damaged(self, right: str) -> bool:
+        """Return True if a value looks like what a spreadsheet makes of one that is typed as the column spells it."""
+        if right in {"TRUE", "FALSE"}:
+            return self._values.keys().isdisjoint({"TRUE", "FALSE"}) and any(
+                each.lower() in {"true", "false"} for each in self._values
+            )
+        if _SYMBOL.search(right) and ".00" in right:
+            return not any(_SYMBOL.search(each) and "." in each for each in self._formats)
+        if not math.isnan(number_of(right)) and not self._numbers and any(map(_SYMBOL.search, self._formats)):
+            return True  # a workbook stores 5% as 0.05, and $5 as 5
+        if not right.isdecimal():
+            return bool(_SCIENTIFIC.fullmatch(right)) and not self._formats[_format(right)]
+        if len(right) > DIGITS_MAX:
+            return not right[DIGITS_MAX:].strip("0") and right not in self._values
+        return len(right) < self._padded_width
+
+    def is_respelt(self, right: str) -> bool:
+        """Return True if a number, a time or a truth value is not spelt as the column spells it."""
+        if right in self._values:
+            return False
+        if right.lower() in {"true", "false"} or any(number in self._numbers for number in _interpretations(right)):
+            return True
+        return (
+            not self._formats[_format(right)] and not re.search(r"[^\W\d]{4}", right) and bool(re.search(r"\d", right))
+        )
+
+    @cached_property
+    def _numbers(self) -> set[float]:
+        return {number for value in self._values if not math.isnan(number := number_of(value))}
+
+    @cached_property
+    def _padded_width(self) -> int:
+        """The number of digits of most values, if some of those have a leading zero; else 0."""
+        usual, count = max(self._formats.items(), key=lambda each: (bool(each[0]), each[1]))
+        is_code = usual.isdecimal() and 2 * count > self._formats.total() - self._formats[""]
+        has_zeros = any(len(each) == len(usual) and each[0] == "0" for each in self._values if each.isdecimal())
+        return len(usual) if is_code and has_zeros else 0
+
+
+def _format(value: str) -> str:
+    return re.sub(r"[A-Z]", "A", re.sub(r"[a-z]", "a", re.sub(r"\d", "0", value)))
+
+
+def _may_be_same_day(value: str, shown: str) -> bool:
+    old, new = _dates(value), _dates(shown)
+    return bool(old & new) or any(each.replace(year=_NO_YEAR) in old for each in new)
 
 
 def has_lost_digits(value: str, shown: str) -> bool:
@@ -96,11 +194,11 @@ def _parse_date(value: str, form: str) -> datetime | None:
     return None
 
 
-def _dates(value: str) -> set[datetime | None]:
+def _dates(value: str) -> set[datetime]:
     found = {_parse_date(value, form) for form in (*_DATES, *_OTHER_DATES)}
     if not re.fullmatch(r"[\d.,]+", value):
-        found |= {_parse_date(f"{value}-1904", f"{form}-%Y") for form in _DAYS}
-    return found - {None}
+        found |= {_parse_date(f"{value}-{_NO_YEAR}", f"{form}-%Y") for form in _DAYS}
+    return {each for each in found if each is not None}
 
 
 def _interpretations(value: str) -> list[float]:

@@ -29,6 +29,9 @@ ONE_LENGTH: Final = 0.95
 SIMILARITY_MIN: Final = 0.55
 """Less similar values count as unrelated."""
 
+CORRUPTION_SIMILARITY: Final = 0.6
+"""Minimum similarity at which a wrong value counts as a corruption of the correct one."""
+
 ROUNDING: Final = 1e-9
 
 MISSING: Final = frozenset(
@@ -67,6 +70,11 @@ def shape(value: str) -> str:
 def form(value: str) -> str:
     """Return the `shape` with repeats collapsed, so that 3.5 and 12.25 have the same form."""
     return _RUN.sub(r"\1", shape(value))
+
+
+def are_similar(one: str, other: str) -> bool:
+    """Return True if one value could be a corruption of the other."""
+    return Indel.normalized_similarity(one[:CHARACTERS_MAX], other[:CHARACTERS_MAX]) >= CORRUPTION_SIMILARITY
 
 
 def is_missing(value: str) -> bool:

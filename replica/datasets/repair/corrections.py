@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import functools
-import re
-from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from decimal import Decimal
@@ -16,10 +14,22 @@ import pyarrow as pa
 from replica.datasets.content import Data
 from replica.datasets.content.options import Warn
 from replica.datasets.detection import Finding, Labels, Table, TableError
-from replica.datasets.detection.spreadsheets import has_lost_digits, is_date, may_be_rewritten
-from replica.datasets.detection.table import Column, position, text
+from replica.datasets.detection.consistency import RowCheck
+from replica.datasets.detection.dependencies import discover
+from replica.datasets.detection.label_reader import REPEATED
+from replica.datasets.detection.labels import require_own_rows
+from replica.datasets.detection.omissions import Omissions
+from replica.datasets.detection.spreadsheets import REWRITTEN, ColumnFormats
+from replica.datasets.detection.table import position, text
 
-CORRECTED_SHARE_MAX: Final = 0.6
+UNKNOWN: Final = "wrong cells without a correction remain: {}"
+OVERRULED: Final = "suggestions that a label overrules are not applied: {}"
+CONFLICTING: Final = (
+    "suggestions that contradict their row's other corrections are not applied: {}. Accept one of them, or give labels"
+)
+
+Cells = dict[tuple[int, int], str]
+"""Right values by row and column."""
 
 
 class Correction(NamedTuple):
@@ -32,40 +42,59 @@ class Correction(NamedTuple):
 
 
 def plan_corrections(
-    table: Table, data: Data, examples: Any, accepted: Iterable[Finding], warn: Warn
+    table: Table, data: Data, examples: Any, accepted: Iterable[Finding], warn: Warn, *, reformat: bool = True
 ) -> list[Correction]:
-    """Return the corrections in the table's order. A label overrules a suggestion.
+    """Return the corrections in the table's order, and warn of each label or suggestion that is left out.
 
-    ``table`` has the cells of ``data`` as the file spells them.
+    ``table`` has the cells of ``data`` as the file spells them. A label overrules a suggestion.
 
     Raises:
         TableError: The labels or a suggestion are about another table.
     """
-    names, typed = table.names, Table.of(data)
+    names, typed, omissions = table.names, Table.of(data), Omissions()
     labels = examples if isinstance(examples, Labels) else _labels_from_python(table, typed, data, examples)
-    _require_own_rows(table, labels)
+    require_own_rows(table, labels)
+    wanted = _suggested_cells(table, typed, accepted, omissions)
+    for row, column, wrong, right in labels.cells():
+        suggestion = wanted.get((row, column))
+        if wrong and right is None:
+            wanted[row, column] = suggestion
+            continue
+        if suggestion is not None and suggestion != right:
+            omissions.add(OVERRULED, row, names[column], suggestion)
+        if wrong:
+            wanted[row, column] = right
+        else:
+            wanted.pop((row, column), None)
+    cells = {}
+    for row, column in sorted(wanted):
+        right = wanted[row, column]
+        if right is None or right == table.value(row, column):
+            omissions.add(UNKNOWN, row, names[column])
+        else:
+            cells[row, column] = right
+    if not reformat:
+        cells = _without_reformatting(table, cells, omissions)
+    cells = _without_conflicts(table, cells, labels, omissions)
+    omissions.report(warn)
+    return [Correction(row, names[column], table.value(row, column), right) for (row, column), right in cells.items()]
+
+
+def _suggested_cells(
+    table: Table, typed: Table, accepted: Iterable[Finding], omissions: Omissions
+) -> dict[tuple[int, int], str | None]:
     cells: dict[tuple[int, int], str | None] = {}
     for each in accepted:
-        place = each.row, position(each.column, names)
+        place = each.row, position(each.column, table.names)
         if not 0 <= each.row < table.rows or each.value not in {table.value(*place), typed.value(*place)}:
             raise TableError(
                 f"row {each.row + 1}, column {each.column!r} does not hold {each.value!r}: the suggestion belongs to "
                 "another version of the table"
             )
+        if cells.get(place) not in {None, each.suggestion}:
+            omissions.add(REPEATED, each.row, each.column, cells[place])
         cells[place] = each.suggestion
-    for row, column, wrong, right in labels.cells():
-        if not wrong:
-            cells.pop((row, column), None)
-        elif right is not None or (row, column) not in cells:
-            cells[row, column] = right
-    if unknown := sorted(place for place, right in cells.items() if right is None):
-        row, column = unknown[0]
-        warn(f"wrong cells without a correction remain: {len(unknown)}, such as row {row + 1} of {names[column]!r}")
-    return [
-        Correction(row, names[column], table.value(row, column), right)
-        for (row, column), right in sorted(cells.items())
-        if right is not None and right != table.value(row, column)
-    ]
+    return cells
 
 
 def _labels_from_python(table: Table, typed: Table, data: Data, examples: Any) -> Labels:
@@ -105,44 +134,30 @@ def _labels_from_python(table: Table, typed: Table, data: Data, examples: Any) -
     return replace(labels, wrong=np.where(unchanged, 0.0, labels.wrong))
 
 
-def _require_own_rows(table: Table, labels: Labels) -> None:
-    """Corrected rows do not show their old values, so those of another table would replace the table's own."""
-    rows, columns = len(set(labels.rows.tolist())), len(table.columns)
-    if min(rows, columns) > 2 and len(labels) == rows * columns and labels.wrong.mean() > CORRECTED_SHARE_MAX:
-        raise TableError("most cells of the corrected rows differ from the table's: they belong to another table")
-
-
-def without_reformatting(table: Table, corrections: Iterable[Correction], warn: Warn) -> list[Correction]:
-    """Leave out the corrections that a spreadsheet has probably caused or garbled when it saved the labels.
-
-    These respell a value in a format that is no more common in its column, lose digits, or are dates in an unknown
-    format.
-    """
-    formats = functools.cache(lambda name: _count_formats(table.columns[table.names.index(name)]))
-    kept: list[Correction] = []
-    skipped: list[Correction] = []
-    for each in corrections:
-        counts = formats(each.column)
-        old, new = _format(each.value), _format(each.right)
-        is_respelt = old != new and counts[new] <= counts[old] and may_be_rewritten(each.value, each.right)
-        is_foreign_date = not counts[new] and is_date(each.right)
-        is_damaged = has_lost_digits(each.value, each.right)
-        (skipped if is_respelt or is_foreign_date or is_damaged else kept).append(each)
-    if skipped:
-        warn(
-            f"corrections that lose digits or have an unusual format are not applied: {len(skipped)}, such as "
-            f"{skipped[0].right!r} for {skipped[0].value!r} in row {skipped[0].row + 1}. A spreadsheet may have "
-            "rewritten them. If they are meant, pass reformat=True (--reformat)"
-        )
+def _without_reformatting(table: Table, cells: Cells, omissions: Omissions) -> Cells:
+    """Leave out the corrections that a spreadsheet has probably caused or garbled when it saved the labels."""
+    formats = functools.cache(lambda column: ColumnFormats(table.columns[column]))
+    kept = {}
+    for (row, column), right in cells.items():
+        if formats(column).is_reformatting(table.value(row, column), right):
+            omissions.add(REWRITTEN, row, table.names[column], right)
+        else:
+            kept[row, column] = right
     return kept
 
 
-def _count_formats(column: Column) -> Counter[str]:
-    counts = Counter[str]()
-    for value, count in zip(column.values, column.counts.tolist(), strict=True):
-        counts[_format(value)] += count
-    return counts
-
-
-def _format(value: str) -> str:
-    return re.sub(r"[A-Z]", "A", re.sub(r"[a-z]", "a", re.sub(r"\d", "0", value)))
+def _without_conflicts(table: Table, cells: Cells, labels: Labels, omissions: Omissions) -> Cells:
+    """Leave out the suggestions that contradict their row once its other cells are corrected."""
+    labelled = {(row, column) for row, column, wrong, right in labels.cells() if wrong and right is not None}
+    changes: dict[int, dict[int, str]] = {}
+    for (row, column), right in cells.items():
+        changes.setdefault(row, {})[column] = right
+    rows = {row for row, column in cells.keys() - labelled if len(changes[row]) > 1}
+    if not rows:
+        return cells
+    check, kept = RowCheck(table, discover(table, [])), dict(cells)
+    for row in sorted(rows):
+        fixed = {column for column in changes[row] if (row, column) in labelled}
+        for column in sorted(check.conflicts(row, changes[row], fixed).rejected):
+            omissions.add(CONFLICTING, row, table.names[column], kept.pop((row, column)))
+    return kept

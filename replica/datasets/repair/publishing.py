@@ -13,7 +13,7 @@ from replica.asset_names import split_name
 from replica.datasets.content import Data, NotATable
 from replica.datasets.detection import Finding, TableError, read_table
 from replica.datasets.interfaces import REPAIR, Artifact, Metadata
-from replica.datasets.repair.corrections import Correction, plan_corrections, without_reformatting
+from replica.datasets.repair.corrections import Correction, plan_corrections
 from replica.datasets.repair.staging import StagedCopy
 
 
@@ -65,9 +65,7 @@ def repair(
         try:
             _require_repairable(metadata, data, old, name)
             table = read_table(data)
-            corrections = plan_corrections(table, data, labels, accepted, warn)
-            if not reformat:
-                corrections = without_reformatting(table, corrections, warn)
+            corrections = plan_corrections(table, data, labels, accepted, warn, reformat=reformat)
             if not corrections and not types:
                 return Repair(None, [])
             copy = StagedCopy(data, Path(directory), warn)

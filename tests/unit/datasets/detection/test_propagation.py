@@ -6,7 +6,7 @@ from random import Random
 import numpy as np
 import pytest
 
-from replica.datasets.detection import Labels, Table, detect
+from replica.datasets.detection import Detector, Labels, Table, detect
 from replica.datasets.detection.repairs import repairs
 from tests.unit.datasets.detection.tables import orders
 
@@ -123,3 +123,28 @@ def test_two_examples_establish_a_reordering_of_fields():
     dates = ["3/7/2020", "5/11/2020", *(f"{draw.randint(1, 12)}/{draw.randint(1, 12)}/2020" for _ in range(ROWS))]
     found = detect({"date": [*dates, "2/9/2021"]}, {0: {"date": "7/3/2020"}, 1: {"date": "11/5/2020"}})
     assert found.suggestion(len(dates), "date") == "9/2/2021"
+
+
+@pytest.fixture(scope="module")
+def weather():
+    draw = Random(1)
+    rain = [0 if day < 3 or draw.random() < 0.7 else draw.expovariate(0.2) for day in range(500)]
+    table = {"rain": [f"{each:.1f}" for each in rain], "wind": [f"{draw.uniform(0.5, 8):.1f}" for _ in rain]}
+    table["region"] = ["Europe", *draw.choices(["Europe", "Asia", "Africa"], k=499)]
+    table["observer"] = ["female", *draw.choices(["female", "male"], k=499)]
+    return Detector(table)
+
+
+@pytest.mark.parametrize(
+    ("column", "rights"),
+    [
+        *((0, [right]) for right in ("1.5", "0.1", "2", "77.7", None)),
+        (0, ["1.5", "2.5", "0.7"]),
+        *((2, [right]) for right in ("Asia", "Oceania", None)),
+        (3, ["male"]),
+    ],
+)
+def test_a_wrong_measurement_or_category_does_not_condemn_its_equals(weather, column, rights):
+    labels = Labels.from_cells((row, column, True, right) for row, right in enumerate(rights))
+    added = weather.detect(labels).wrong[:, column] & ~weather.detect().wrong[:, column]
+    assert np.flatnonzero(added).tolist() == list(range(len(rights)))

@@ -1,0 +1,353 @@
+"""`LabelReader`: decides which cell each line of a label file is about, and what the user changed in it.
+
+A line that the file's companion (`origin`) knows goes to its row, wherever that is now, and counts only if the cell
+still has its original value. Any other line goes by its row number. Whatever is left out is recorded with its reason.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import cache
+from typing import Final, NamedTuple
+
+from replica.datasets.detection.findings import Finding
+from replica.datasets.detection.labels import (
+    Labels,
+    column_name,
+    locate_cell,
+    parse_answer,
+    parse_correction,
+    parse_row_number,
+    require_own_rows,
+    row_column_first,
+    shows,
+    spellings,
+    unescaped,
+)
+from replica.datasets.detection.omissions import Omissions
+from replica.datasets.detection.origin import Origin, RowLocator
+from replica.datasets.detection.row_index import RowIndex
+from replica.datasets.detection.spreadsheets import (
+    REWRITTEN,
+    ColumnFormats,
+    is_bare_number_of,
+    is_date,
+    is_rewrite,
+    restore_date,
+)
+from replica.datasets.detection.table import Table, TableError, position
+from replica.datasets.detection.values import are_similar, is_missing
+
+GONE: Final = "corrections whose row is gone, or cannot be told from another, are not applied: {}"
+CHANGED: Final = "corrections of cells that have changed since the check are not applied: {}"
+DONE: Final = "corrections that the table already has: {}"
+FOREIGN: Final = (
+    "corrections of rows that have little in common with the table's row of that number are not applied: {}"
+)
+CONTRADICTED: Final = "right values beside the answer 'no' are not applied: {}"
+REPEATED: Final = "corrections that a later line replaces are not applied: {}"
+
+_Label = tuple[int, int, bool, str | None]
+"""A row, a column, whether the cell is wrong, and the right value."""
+
+
+class _Cell(NamedTuple):
+    """The cell that a line names, as it was when the file was written."""
+
+    number: int
+    """Its zero-based row then."""
+    column: str
+    value: str
+    row: int | None
+    """Its row now, or None if that was not found."""
+    is_recorded: bool
+
+
+class LabelReader:
+    """Reads the lines of one file.
+
+    Args:
+        table: The table to which they are applied.
+        origin: The file's companion, if it has one.
+        warn: Receives what was left out.
+        other_version: Do not refuse a file whose row numbers contradict the table, if the companion knows its rows.
+        reformat: Whether a value that a spreadsheet may have rewritten counts as a correction.
+    """
+
+    def __init__(
+        self, table: Table, origin: Origin | None, warn: Callable[[str], None], *, other_version: bool, reformat: bool
+    ) -> None:
+        self._table, self._origin, self._warn = table, origin, warn
+        self._other_version, self._reformat = other_version, reformat
+        self._index = RowIndex(table)
+        self._locator = None if origin is None else RowLocator(origin, self._index)
+        self._formats = cache(lambda name: ColumnFormats(table.columns[table.names.index(name)]))
+        self._omissions = Omissions()
+
+    def labels(self, names: Sequence[str], rows: Sequence[Sequence[str]]) -> Labels:
+        """Parse corrected rows or answered questions. Raises `TableError`."""
+        names, rows = row_column_first(names, rows)
+        kinds = [name.lower() for name in names]
+        if {"column", "wrong"} <= set(kinds):
+            found = self._read_answers([dict(zip(kinds, row, strict=True)) for row in rows])
+        else:
+            found = self._read_rows(*self._without_remarks(names, rows))
+        latest: dict[tuple[int, int], _Label] = {}
+        for label in found:
+            row, column, was_wrong, earlier = latest.get(label[:2], label)
+            if was_wrong and earlier not in {None, label[3]}:
+                self._omissions.add(REPEATED, row, self._table.names[column], earlier)
+            latest[row, column] = label
+        self._omissions.report(self._warn)
+        return Labels.from_cells(latest.values())
+
+    def findings(self, lines: Sequence[Mapping[str, str]]) -> list[Finding]:
+        """Parse reviewed findings. Raises `TableError`, and `ValueError` for an invalid probability."""
+        findings = []
+        for line, cell in zip(lines, self._identify_cells(lines), strict=True):
+            probability = float(line.get("probability", "").replace(",", ".") or 1)
+            right = self._read_correction(cell, line, "suggestion")
+            if (place := self._place(cell, right, is_wrong=True)) is None:
+                continue
+            if right is not None and self._looks_rewritten(cell, line, right, is_suggestion=True):
+                self._omissions.add(REWRITTEN, cell.number, cell.column, right)
+            else:
+                findings.append(Finding(place[0], cell.column, cell.value, probability, right))
+        self._omissions.report(self._warn)
+        return findings
+
+    # -------------------------------------------------------------------------------------------- lines of one cell
+
+    def _read_answers(self, lines: Sequence[Mapping[str, str]]) -> Iterator[_Label]:
+        answered = [line for line in lines if line["wrong"].strip() or line.get("right", "").strip()]
+        for line, cell in zip(answered, self._identify_cells(answered), strict=True):
+            right = self._read_correction(cell, line, "right")
+            # A value that was copied beside its own cell is no correction, however a spreadsheet spells both.
+            is_copy = right == cell.value or line.get("right") == line.get("value", cell.value)
+            answer = parse_answer(line)
+            is_wrong = not is_copy if answer is None else answer
+            if answer is False and right is not None and not is_copy:
+                self._omissions.add(CONTRADICTED, cell.number, cell.column, right)
+            if not is_wrong or right == cell.value:
+                right = None
+            if (place := self._place(cell, right, is_wrong=is_wrong)) is None:
+                continue
+            if right is not None and self._looks_rewritten(cell, line, right, is_suggestion=False):
+                self._omissions.add(REWRITTEN, cell.number, cell.column, right)
+                right = None
+            yield *place, is_wrong, right
+
+    def _identify_cells(self, lines: Sequence[Mapping[str, str]]) -> list[_Cell]:
+        recorded = [self._recorded_cell(line) for line in lines]
+        is_moved = any(recorded) and not self._is_same_table
+        cells = []
+        for line, cell in zip(lines, recorded, strict=True):
+            if cell is not None and (self._other_version or self._is_same_table):
+                cells.append(cell)
+                continue
+            try:
+                row, column = locate_cell(self._table, line)
+            except TableError as error:
+                raise (self._with_advice(error) if cell else error) from None
+            # A line that was added by hand has the numbering of its file, which is not this table's.
+            now = self._find(row) if is_moved else row
+            cells.append(cell or _Cell(row, self._table.names[column], self._table.value(row, column), now, False))
+        self._require_any_row([cell.row for cell in recorded if cell])
+        return cells
+
+    def _recorded_cell(self, line: Mapping[str, str]) -> _Cell | None:
+        if self._origin is None:
+            return None
+        number, name = parse_row_number(line["row"]), column_name(line["column"], self._origin.columns)
+        value = self._origin.values(number).get(name)
+        if value is None or name not in self._table.names:
+            return None
+        shown = line.get("value", value)
+        if not shows(shown, value) and not is_bare_number_of(value, shown):
+            return None
+        return _Cell(number, name, value, self._find(number), True)
+
+    def _read_correction(self, cell: _Cell, line: Mapping[str, str], field: str) -> str | None:
+        """Return a line's right value, with the spelling that it had before a spreadsheet saved it."""
+        shown = line.get(field, "")
+        if (proposed := self._unedited_proposal(cell, shown)) is not None:
+            return proposed
+        right = parse_correction(shown)
+        if right is not None and is_date(right) and line.get("value", cell.value) not in spellings(cell.value):
+            return restore_date(right, cell.value, line["value"])
+        return right
+
+    def _looks_rewritten(self, cell: _Cell, line: Mapping[str, str], right: str, *, is_suggestion: bool) -> bool:
+        if self._reformat or right == self._proposal(cell):
+            return False
+        formats = self._formats(cell.column)
+        # What a user types may have any spelling, unless the value beside it shows a spreadsheet at work.
+        was_saved = line.get("value", cell.value) not in spellings(cell.value)
+        is_suspect = was_saved or (is_suggestion and not cell.is_recorded)
+        return formats.is_damaged(right) or (is_suspect and formats.is_respelt(right))
+
+    # ------------------------------------------------------------------------------------------ lines of whole rows
+
+    def _without_remarks(
+        self, names: Sequence[str], rows: Sequence[Sequence[str]]
+    ) -> tuple[Sequence[str], Sequence[Sequence[str]]]:
+        """Drop the columns that the table lacks. If one of its own is missing, they may be misspelt, and stay."""
+        known = [column_name(name, self._table.names) for name in names]
+        expected = set(self._table.names) & set(self._table.names if self._origin is None else self._origin.columns)
+        kept = [at for at, name in enumerate(known) if at == 0 or name in self._table.names]
+        if len(kept) == len(names) or not expected or not expected <= set(known[1:]):
+            return names, rows
+        ignored = [repr(name) for at, name in enumerate(names) if at not in kept]
+        self._warn(f"columns that the table does not have are ignored: {', '.join(ignored)}")
+        return [names[at] for at in kept], [[row[at] for at in kept] for row in rows]
+
+    def _read_rows(self, names: Sequence[str], rows: Sequence[Sequence[str]]) -> Iterator[_Label]:
+        table = self._table
+        columns = [position(column_name(name, table.names), table.names) for name in names[1:]]
+        lines = [(parse_row_number(row[0]), dict(zip(columns, row[1:], strict=True))) for row in rows]
+        recorded = {number for number, shown in lines if self._is_recorded_row(number, shown)}
+        is_moved = bool(recorded) and not self._is_same_table
+        if not (recorded and self._other_version):
+            self._require_fitting_numbers(names, rows, is_moved=is_moved)
+        self._require_any_row([self._find(number) for number in recorded])
+        for number, shown in lines:
+            if self._origin is not None and number in recorded:
+                values, row = self._origin.values(number), self._find(number)
+            else:
+                parse_row_number(number + 1, table)
+                values, row = {table.names[k]: table.value(number, k) for k in shown}, number
+                if is_moved:
+                    row = self._find(number)
+            cells = {
+                k: _Cell(number, name, values[name], row, number in recorded)
+                for k in shown
+                if (name := table.names[k]) in values
+            }
+            for k in sorted(shown.keys() - cells.keys()):  # the origin had no such column
+                self._omissions.add(CHANGED, number, table.names[k], shown[k])
+            yield from self._read_row(cells, shown)
+
+    def _read_row(self, cells: Mapping[int, _Cell], shown: Mapping[int, str]) -> Iterator[_Label]:
+        rights = {}
+        for k, cell in cells.items():
+            proposed = self._unedited_proposal(cell, shown[k])
+            if proposed is not None and shown[k] not in spellings(cell.value):
+                rights[k] = proposed
+            else:
+                rights[k] = cell.value if shown[k] in spellings(cell.value) else unescaped(shown[k])
+        is_foreign = self._check_row(cells, rights)
+        for k, cell in cells.items():
+            right = rights[k]
+            is_wrong = right != cell.value
+            if is_foreign:
+                if is_wrong:
+                    self._omissions.add(FOREIGN, cell.number, cell.column, right)
+            elif is_wrong and not self._reformat and self._is_rewritten_in_row(cell, right):
+                self._omissions.add(REWRITTEN, cell.number, cell.column, right)
+            elif (place := self._place(cell, right, is_wrong=is_wrong)) is not None:
+                yield *place, is_wrong, right
+
+    def _is_rewritten_in_row(self, cell: _Cell, right: str) -> bool:
+        if right == self._proposal(cell):
+            return False
+        return is_rewrite(cell.value, right) or self._formats(cell.column).is_damaged(right)
+
+    def _is_recorded_row(self, number: int, shown: Mapping[int, str]) -> bool:
+        """Return False also for a line that fits this table's row better: it has replaced the one that was written."""
+        if self._origin is None or not (values := self._origin.values(number)):
+            return False
+        names = self._table.names
+        shared = {k: cell for k, cell in shown.items() if names[k] in values}
+        then = sum(shows(cell, values[names[k]]) for k, cell in shared.items())
+        if number >= self._table.rows or self._find(number) == number:
+            return True
+        return then >= sum(shows(cell, self._table.value(number, k)) for k, cell in shared.items())
+
+    def _require_fitting_numbers(self, names: Sequence[str], rows: Sequence[Sequence[str]], *, is_moved: bool) -> None:
+        try:
+            by_number = Labels.from_rows(self._table, names, rows)
+            if is_moved:
+                require_own_rows(self._table, by_number)
+        except TableError as error:
+            raise (self._with_advice(error) if is_moved else error) from None
+
+    def _check_row(self, cells: Mapping[int, _Cell], rights: Mapping[int, str]) -> bool:
+        """Return True if a corrected row has too little of its own row to be trusted.
+
+        Raises:
+            TableError: It matches another row better than its own.
+        """
+        first = next(iter(cells.values()), None)
+        if first is None or first.row is None:
+            return False
+        index, row = self._index, first.row
+        edits = {k for k, cell in cells.items() if rights[k] != cell.value and not is_rewrite(cell.value, rights[k])}
+        line = {k: rights[k] if k in edits else self._table.value(row, k) for k in cells}
+        # Filling a gap, or replacing a misspelling by a frequent value, makes a row resemble others legitimately.
+        replaced = {k for k in edits if not self._is_obvious_error(k, cells[k].value, rights[k])}
+        own, rival = index.agreement(row, line), index.best_rival(row, line)
+        if rival is not None and rival[1] > own and len(cells) > 1:
+            is_identified = rival[1].identifying > own.identifying
+            if first.is_recorded:
+                is_other_row = is_identified and len(replaced) > 1
+            else:
+                is_other_row = is_identified or len(replaced) > 1
+            if is_other_row:
+                raise TableError(
+                    f"the line for row {first.number + 1} matches row {rival[0] + 1} of the table better than its own: "
+                    "it was numbered in another order or version. Check this table again, or, if the corrections are "
+                    "meant, give them as single cells, with the columns row, column, wrong and right"
+                )
+        if first.is_recorded or own.identifying:
+            return False
+        return len(replaced) > 1 and len(cells) == len(self._table.columns) and 2 * len(replaced) >= len(cells)
+
+    def _is_obvious_error(self, column: int, value: str, right: str) -> bool:
+        is_more_frequent = self._index.count(column, right) > self._index.count(column, value)
+        return is_missing(value) or (is_more_frequent and are_similar(value, right))
+
+    # ------------------------------------------------------------------------------------------------- both formats
+
+    @property
+    def _is_same_table(self) -> bool:
+        return self._locator is not None and self._locator.is_same_table
+
+    def _find(self, number: int) -> int | None:
+        return None if self._locator is None else self._locator.find(number)
+
+    def _proposal(self, cell: _Cell) -> str | None:
+        if self._origin is None or not cell.is_recorded:
+            return None
+        return self._origin.proposed.get(cell.number, {}).get(cell.column)
+
+    def _unedited_proposal(self, cell: _Cell, shown: str) -> str | None:
+        """Return what the check wrote for a cell, if the file still shows that or a spreadsheet's copy of it."""
+        proposed = self._proposal(cell)
+        if not proposed or shown in spellings(proposed):
+            return proposed or None
+        return proposed if is_rewrite(proposed, shown) else None
+
+    def _place(self, cell: _Cell, right: str | None, *, is_wrong: bool) -> tuple[int, int] | None:
+        """Return the row and the column of a cell, if it is still there with its original value."""
+        column = self._table.names.index(cell.column)
+        reason = GONE
+        if cell.row is not None:
+            held = self._table.value(cell.row, column)
+            if held == cell.value:
+                return cell.row, column
+            reason = DONE if held == right else CHANGED
+        if is_wrong:
+            self._omissions.add(reason, cell.number, cell.column, right)
+        return None
+
+    def _require_any_row(self, rows: Sequence[int | None]) -> None:
+        if self._origin is not None and len(rows) > 2 and all(row is None for row in rows):
+            raise TableError(f"it was written for {self._origin.version}, and this table has none of its rows")
+
+    def _with_advice(self, error: TableError) -> TableError:
+        if self._origin is None:
+            return error
+        return TableError(
+            f"{error}. The file was written for {self._origin.version}: other_version=True (--other-version) finds "
+            "its rows in this table"
+        )

@@ -1,0 +1,306 @@
+"""The law of repair: it changes exactly the cells that the user meant, or reports those that it left.
+
+Tables and edits are generated. Between the check and the repair, rows are inserted, removed, reordered and changed, and
+the file is saved by a spreadsheet: by an imitation of one, or by LibreOffice.
+"""
+
+import csv
+import re
+import shutil
+import subprocess
+from pathlib import Path
+from random import Random
+
+import numpy as np
+import pytest
+from click.testing import CliRunner
+
+from replica.cli import main
+from replica.cli.datasets import label_files
+from replica.client import connect
+from replica.datasets.detection import Findings, Labels, TableError, read_findings, read_labels, read_table
+from replica.datasets.detection.origin import origin_path
+from replica.datasets.repair import repair
+from replica.metadata import Metadata
+from tests.support.sweeps import sweep
+
+TOWNS = {"Boston": "02134", "Holyoke": "01040", "Agawam": "01001", "Austin": "73301", "Fresno": "93650"}
+VALUES = {
+    "town": lambda draw: draw.choice(list(TOWNS)),
+    "zip": lambda draw: draw.choice(list(TOWNS.values())),
+    "day": lambda draw: f"20{draw.randint(10, 24)}-{draw.randint(1, 12):02}-{draw.randint(1, 28):02}",
+    "price": lambda draw: f"{draw.randint(1, 99)}.{draw.choice(['00', '50', '25'])}",
+    "card": lambda draw: str(draw.randrange(10**17, 10**18) | 1),
+    "open": lambda draw: draw.choice(["true", "false"]),
+    "share": lambda draw: f"{draw.randint(1, 99)}%",
+    "note": lambda draw: draw.choice(["=1+1", "fine", "a, b", "1/2", "$5", "(7)", "Zürich"]),
+}
+
+
+def read(path):
+    with Path(path).open(newline="", encoding="utf-8-sig") as file:
+        return list(csv.reader(file))
+
+
+def write(path, lines):
+    with Path(path).open("w", newline="", encoding="utf-8") as file:
+        csv.writer(file).writerows(lines)
+
+
+def as_spreadsheet(cell):
+    if date := re.fullmatch(r"(\d{4})-(\d\d)-(\d\d)", cell):
+        return f"{int(date[2])}/{int(date[3])}/{date[1]}"
+    if re.fullmatch(r"\d+(\.\d+)?", cell):
+        return f"{float(cell):.5E}" if len(cell) > 11 else f"{float(cell):.10g}"
+    return cell.upper() if cell in {"true", "false"} else cell
+
+
+class Case:
+    """A checked table, a label file with the user's edits, and the table's next version."""
+
+    def __init__(self, seed, directory):
+        self.draw = draw = Random(seed)
+        self.directory, self.path = directory, directory / f"labels{seed}.csv"
+        self.name, self.kind = f"t{seed}", ("rows", "questions", "findings")[seed % 3]
+        self.names = ["name", *draw.sample(list(VALUES), 4)]
+        self.key = draw.choice([(), ("name",)])
+        self.rows = [self.new_row(number) for number in range(30)]
+        self.intended = {}
+        """The right values, by the row's name and the column."""
+        self.numbers = {row[0]: number for number, row in enumerate(self.rows, 1)}
+        self.write_file()
+        self.edit_file()
+        self.change_table()
+
+    def new_row(self, number):
+        return [f"Person {number}", *(VALUES[name](self.draw) for name in self.names[1:])]
+
+    def other_value(self, row, column):
+        # A user who types (7) into a spreadsheet sees -7, and nothing else can tell that it was not meant.
+        while (value := VALUES[self.names[column]](self.draw)) in {self.rows[row][column], "(7)"}:
+            pass
+        return value
+
+    def write_file(self):
+        write(self.directory / "checked.csv", [self.names, *self.rows])
+        table = read_table(self.directory / "checked.csv", {"header": True})
+        probabilities, suggested = np.zeros((30, 5)), {}
+        for column in range(1, 5):
+            probabilities[self.draw.sample(range(30), 2), column] = 0.6
+            suggested[column] = tuple(self.other_value(row, column) for row in range(30)), np.arange(30)
+        self.found = Findings(table, probabilities, 0.5, np.zeros((30, 5), dtype=bool), suggested=suggested)
+        known = [] if self.kind == "findings" else [Labels.of(table, None)]
+        getattr(label_files, f"write_{self.kind}")(self.path, self.found, *known, label_files.Source("t", self.key))
+
+    def edit_file(self):
+        header, *lines = read(self.path)
+        lines = [line for line in lines if self.kind == "rows" or line[1] != "name"]
+        kept = self.draw.sample(lines, len(lines) - 1)
+        for line in kept:
+            row = int(line[0]) - 1
+            column = self.draw.randint(1, 4) if self.kind == "rows" else self.names.index(line[1])
+            right = self.other_value(row, column)
+            typed = label_files.escape_formulas(right)
+            if self.kind == "rows":
+                line[column + 1] = typed
+            elif self.kind == "questions":
+                line[3:] = self.draw.choice(["yes", ""]), typed
+            elif self.draw.random() < 0.3:
+                line[4] = typed
+            else:
+                right = self.found.suggestion(row, column)
+            self.intended[self.rows[row][0], self.names[column]] = right
+        remarks = self.draw.random() < 0.5
+        write(self.path, [header + ["remarks"] * remarks, *(line + ["seen"] * remarks for line in kept)])
+
+    def change_table(self):
+        draw, rows = self.draw, [row.copy() for row in self.rows]
+        self.changes = draw.sample(["insert", "remove", "reorder", "edit"], draw.choice([0, 0, 1, 1, 2, 4]))
+        if "edit" in self.changes:
+            for _ in range(3):
+                draw.choice(rows)[2] = VALUES[self.names[2]](draw)
+        for number in range(3):
+            if "insert" in self.changes:
+                rows.insert(draw.randrange(len(rows)), self.new_row(100 + number))
+            if "remove" in self.changes:
+                del rows[draw.randrange(len(rows))]
+        if "reorder" in self.changes:
+            draw.shuffle(rows)
+        self.next_rows = rows
+
+    def save_as_spreadsheet(self):
+        write(self.path, [list(map(as_spreadsheet, line)) for line in read(self.path)])
+
+    def verify(self, md, caplog, *, other_version):
+        """Repair the next version, assert the law, and return the share of the intended cells that changed."""
+        write(path := self.directory / f"{self.name}.csv", [self.names, *self.next_rows])
+        options = {"header": True, "types": dict.fromkeys(self.names, "string")}
+        old = md.publish(md.draft("dataset", self.name, data=path, copy=False, options=options, inherit=False))
+        table = read_table(md.open(old))
+        caplog.clear()
+        reader = read_findings if self.kind == "findings" else read_labels
+        try:
+            given = reader(self.path, table, other_version=other_version, reformat=False)
+            new = repair(md, old, **{"accepted" if self.kind == "findings" else "labels": given}).version
+        except TableError:
+            assert self.changes
+            assert not other_version
+            return 0
+        after = md.open(new or old).to_arrow().to_pylist()
+        before = md.open(old).to_arrow().to_pylist()
+        changed = {
+            (was["name"], column): now[column]
+            for was, now in zip(before, after, strict=True)
+            for column in self.names
+            if was[column] != now[column]
+        }
+        for cell, value in changed.items():
+            assert cell in self.intended
+            assert value == self.intended[cell] or self.is_same_quantity(cell, value)
+        now = {row[0]: number for number, row in enumerate(self.next_rows, 1)}
+        for name, column in self.intended.keys() - changed.keys():
+            assert any(f"row {each.get(name)} of {column!r}" in caplog.text for each in (self.numbers, now))
+        return len(changed) / len(self.intended)
+
+    def is_same_quantity(self, cell, value):
+        """A price that the user types into a spreadsheet may lose its last zeros, which nothing can notice."""
+        return cell[1] == "price" and float(value) == float(self.intended[cell])
+
+
+@pytest.mark.parametrize("seed", range(sweep(135)))
+def test_a_repair_changes_the_intended_cells_or_reports_them(md, tmp_path, caplog, seed):
+    case = Case(seed, tmp_path)
+    if is_saved := case.draw.random() < 0.5:
+        case.save_as_spreadsheet()
+    other_version = case.draw.random() < 0.7
+    applied = case.verify(md, caplog, other_version=other_version)
+    if not is_saved and other_version and {"insert", "reorder"}.issuperset(case.changes):
+        assert applied == 1
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not shutil.which("soffice"), reason="LibreOffice is not installed")
+@pytest.mark.parametrize("suffix", ["csv", "xlsx"])
+def test_so_it_does_with_files_that_libreoffice_has_saved(md, tmp_path, caplog, suffix):
+    cases = [Case(seed, tmp_path) for seed in range(24)]
+    target = "csv:Text - txt - csv (StarCalc):44,34,76" if suffix == "csv" else suffix
+    command = ["soffice", f"-env:UserInstallation={(tmp_path / 'profile').as_uri()}", "--headless"]
+    # The filter reads UTF-8 in American English, and detects dates, percentages and currencies.
+    command += ["--infilter=CSV:44,34,76,1,,1033,false,true", "--convert-to", target, "--outdir", tmp_path / "saved"]
+    subprocess.run([*command, *(case.path for case in cases)], check=True, capture_output=True)
+    rewritten = 0
+    for case in cases:
+        saved = (tmp_path / "saved" / case.path.name).with_suffix(f".{suffix}")
+        rewritten += suffix != "csv" or read(saved) != read(case.path)
+        case.path = saved.replace(tmp_path / saved.name)
+    assert rewritten > 20
+    assert np.mean([case.verify(md, caplog, other_version=True) for case in cases]) > 0.5
+
+
+PEOPLE = [[f"Person {n}", f"{n * 7} Road {n}", town, TOWNS[town]] for n, town in enumerate(list(TOWNS) * 12)]
+HEADER = ["name", "street", "town", "zip"]
+
+
+@pytest.fixture
+def cli(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("SYNOD_ENDPOINTS", f"file:{tmp_path / 'own'}")
+    monkeypatch.setenv("SYNOD_ARTIFACTS", str(tmp_path / "files"))
+
+    def run(command, status=0):
+        result = CliRunner().invoke(main, ["data", *command.split()], catch_exceptions=False)
+        assert result.exit_code == status, result.output
+        return result.output
+
+    def publish(rows):
+        write(name := f"people{len(list(tmp_path.glob('people*')))}.csv", [HEADER, *rows])
+        run(f"publish people {name}")
+
+    def latest():
+        with connect(f"file:{tmp_path / 'own'}") as store:
+            return [list(row.values()) for row in Metadata(store).open("people")]
+
+    run.publish, run.latest = publish, latest
+    return run
+
+
+def with_cell(rows, row, column, value):
+    rows = [each.copy() for each in rows]
+    rows[row][column] = value
+    return rows
+
+
+def test_findings_of_another_version_are_refused_until_their_rows_may_be_followed(cli):
+    dirty = with_cell(PEOPLE, 40, 3, "02143")
+    cli.publish(dirty)
+    cli("check people@1.0.0 --findings findings.csv")
+    write("findings.csv", [list(map(as_spreadsheet, line)) for line in read("findings.csv")])
+    cli.publish(dirty[1:])
+    assert "written for people@1.0.0" in cli("repair people@1.1.0 --accept findings.csv", status=2)
+    cli("repair people@1.1.0 --accept findings.csv --other-version")
+    assert cli.latest() == PEOPLE[1:]
+
+
+def test_without_a_companion_a_rewritten_suggestion_is_left_out(cli):
+    cli.publish(with_cell(PEOPLE, 40, 3, "0213x"))
+    write("findings.csv", [["row", "column", "value", "suggestion"], [41, "zip", "0213x", "2134"]])
+    assert "(--reformat): row 41 of 'zip' ('2134')" in cli("repair people@1.0.0 --accept findings.csv")
+    assert cli.latest()[40][3] == "0213x"
+
+
+def test_without_a_companion_no_other_row_is_overwritten(cli):
+    cli.publish(rows := PEOPLE[:30] + PEOPLE[31:])
+    write("rows.csv", [["row", *HEADER], [4, *PEOPLE[3]], [5, *PEOPLE[4]], [41, *PEOPLE[40]]])
+    assert "matches row 40 of the table better" in cli("repair people@1.0.0 --labels rows.csv", status=2)
+    write("rows.csv", [["row", *HEADER], [4, *PEOPLE[3]], [5, *PEOPLE[4]], [31, *PEOPLE[30][:2], *rows[30][2:]]])
+    assert "little in common" in cli("repair people@1.0.0 --labels rows.csv")
+    assert cli.latest() == rows
+
+
+def test_a_correction_may_make_a_row_equal_to_others(tmp_path):
+    write(tmp_path / "t.csv", [["town", "zip"], ["Bostno", "0213"], *[["Boston", "02134"]] * 3])
+    write(tmp_path / "rows.csv", [["row", "town", "zip"], [1, "Boston", "02134"]])
+    assert read_labels(tmp_path / "rows.csv", read_table(tmp_path / "t.csv")).wrong.all()
+
+
+def test_each_line_that_is_not_applied_is_reported(cli):
+    cli.publish(PEOPLE)
+    answers = [[1, "town", "no", "Salem"], [2, "town", "yes", ""], [3, "town", "", "Lynn"], [3, "town", "", "Troy"]]
+    write("labels.csv", [["row", "column", "wrong", "right"], *answers])
+    findings = [[1, "town", "Boston", 1, "Rome"], [4, "town", "Austin", 0.6, "Waco"]]
+    write("findings.csv", [["row", "column", "value", "probability", "suggestion"], *findings])
+    said = cli("repair people@1.0.0 --labels labels.csv --accept findings.csv --accept-above 0.9")
+    for reason in (
+        "beside the answer 'no' are not applied: 1: row 1 of 'town' ('Salem')",
+        "without a correction remain: 1: row 2 of 'town'",
+        "a later line replaces are not applied: 1: row 3 of 'town' ('Lynn')",
+        "a label overrules are not applied: 1: row 1 of 'town' ('Rome')",
+        "below --accept-above are not applied: 1: row 4 of 'town'",
+    ):
+        assert reason in said
+    assert cli.latest() == with_cell(PEOPLE, 2, 2, "Troy")
+
+
+def test_a_town_and_its_zip_code_are_not_both_changed(cli):
+    cli.publish(dirty := with_cell(PEOPLE, 40, 3, "73301"))
+    cli("check people@1.0.0")
+    cli("repair people@1.0.0 --accept-above 0.5")
+    town, code = cli.latest()[40][2:]
+    assert TOWNS[town] == code or cli.latest() == dirty
+
+
+def test_nor_by_a_suggestion_beside_a_label_or_from_an_earlier_check(cli):
+    cli.publish(with_cell(PEOPLE, 40, 3, "73301"))
+    lines = [["row", "column", "value", "suggestion"], [41, "town", "Boston", "Austin"], [41, "zip", "73301", "02134"]]
+    write("findings.csv", lines)
+    assert "contradict" in cli("repair people@1.0.0 --accept findings.csv --dry-run")
+    write("labels.csv", [["row", "zip"], [41, "02134"]])
+    cli("repair people@1.0.0 --accept findings.csv --labels labels.csv")
+    assert cli.latest() == PEOPLE
+
+
+def test_a_damaged_companion_is_an_error_that_says_what_to_do(cli):
+    cli.publish(PEOPLE)
+    cli("check people@1.0.0 --rows rows.csv")
+    origin_path(Path("rows.csv")).write_text("{")
+    assert "delete it" in cli("repair people@1.0.0 --labels rows.csv", status=2)
