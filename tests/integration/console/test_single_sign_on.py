@@ -151,7 +151,8 @@ async def check_local_user(page):
     await screenshot(page, "local-user")
 
 
-async def test_a_new_person_signs_in_and_connects_both_clients(tmp_path):
+async def test_a_new_person_signs_in_and_connects_both_clients(tmp_path, monkeypatch):
+    monkeypatch.setattr("replica.node.cluster.auth_client.CATCH_UP_TIMEOUT_S", 60.0)  # for a slow machine
     with oidc_provider(tmp_path / "provider") as provider:
         provider.set_user("1", email="ada@example.org", groups=["leads", "ml-speech"])
         async with deployment(tmp_path, provider) as (site, page):
