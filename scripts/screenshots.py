@@ -64,7 +64,7 @@ def capture_report(browser: webdriver.Chrome, scratch: Path) -> None:
     """Run a short benchmark, and capture the first screen of its report."""
     subprocess.run([*SYNOD, *BENCHMARK.split(), "--into", "results"], cwd=scratch, check=True)
     browser.get((scratch / "results/report.html").as_uri())
-    browser.set_window_size(1280, 943)
+    browser.set_window_size(1280, 703)
     browser.save_screenshot(IMAGES / "report.png")
 
 

@@ -11,7 +11,7 @@ from rich.text import Text
 
 from bench.output import literal_text
 from bench.report.formatting import mean_text
-from bench.report.headlines import headline
+from bench.report.headlines import describe_noise, headline
 from bench.report.views import ExperimentView, experiments_of
 from bench.results import ResultSet
 
@@ -23,6 +23,8 @@ def print_headlines(views: Sequence[ExperimentView], console: Console) -> None:
     """Print the sentence of each experiment."""
     for view in views:
         console.print(Text.assemble(literal_text(f"{view.title}: ", "bold"), literal_text(headline(view))))
+    if noise := describe_noise(views):
+        console.print(noise, style="yellow")
 
 
 def print_brief(result_set: ResultSet, console: Console) -> None:
@@ -44,11 +46,12 @@ def _latency_table(view: ExperimentView) -> Table:
     grid = Table("  target", box=None, padding=(0, 1, 0, 0), header_style="dim")
     for name in calls or ["all operations"]:
         grid.add_column(literal_text(name), justify="right", overflow="fold")
+    kinds: list[str | None] = [*calls] or [None]
     for point in view.points:
         label = f"{point.label} at {point.value}" if len(view.values) > 1 else point.label
         cells = (
             "/".join(mean_text(point.latency(region=region, kind=call).mean) for region in view.region_names or [""])
-            for call in calls or [None]
+            for call in kinds
         )
         grid.add_row(literal_text(f"  {label}"), *cells)
     return grid

@@ -23,7 +23,7 @@ from bench.report.standings import (
     mean_of,
     rank_points,
 )
-from bench.report.views import LOAD_AXES, ExperimentView, PointView
+from bench.report.views import BACKGROUND_CORES_MIN, LOAD_AXES, ExperimentView, PointView
 from bench.results import Manifest, Scalar
 
 TITLE_TARGETS_MAX: Final = 5
@@ -47,6 +47,17 @@ def report_title(manifest: Manifest, views: Sequence[ExperimentView]) -> str:
         labels[TITLE_TARGETS_MAX - 1 :] = [f"{len(labels) - TITLE_TARGETS_MAX + 1} others"]
     subject = views[0].title if len(views) == 1 else f"the suite {manifest.name}"
     return f"{' vs '.join(labels)}{', in virtual time' if is_virtual else ''}: {subject}"
+
+
+def describe_noise(views: Sequence[ExperimentView]) -> str:
+    """Return a warning if other programs competed with the runs, which can reverse a ranking; otherwise ""."""
+    runs = [run for view in views for run in view.runs if run.usable]
+    busy = sum(run.cores_of_others >= BACKGROUND_CORES_MIN for run in runs)
+    if not busy:
+        return ""
+    return (
+        f"Other programs kept the machine busy in {busy} of {len(runs)} runs, so the leaders may differ on an idle one."
+    )
 
 
 def metric_of(view: ExperimentView) -> Metric:
@@ -171,7 +182,8 @@ class _Wording:
         return _join([self.name(entry.point.label) for entry in entries])
 
     def _against(self, entry: Entry, best: Entry, metric: Metric) -> str:
-        text = self._figure(entry, metric)
+        # A leader that nothing disrupted has no share, whose words would say what this one is.
+        text = self._figure(entry, metric) if best.value else self._described(entry, metric)
         if metric != AFFECTED_SHARE and best.value and not best.point.harness_limited:
             text += f" ({entry.value / best.value:.2f}×)"
         return f"{text} for {self.name(entry.point.label)}"

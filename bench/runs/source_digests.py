@@ -94,8 +94,8 @@ def _locations_of(name: str) -> list[Path]:
         return []
     if spec is None:
         return []
-    locations = [Path(location) for location in spec.submodule_search_locations or [spec.origin] if location]
-    return [location for location in locations if location.exists()]
+    locations = spec.submodule_search_locations or [spec.origin or ""]
+    return [Path(location) for location in locations if location and Path(location).exists()]
 
 
 def _digest_files(locations: Iterable[Path]) -> str:

@@ -17,7 +17,7 @@ from bench.report.headlines import headline, report_title
 from bench.report.table_export import rows_of
 from bench.results import FaultEvent, RunVerdict, Summary, read_results
 from bench.runs.fault_impact import measure_impacts
-from tests.unit.bench.result_fixtures import conflict, failed, run_result, write_results
+from tests.unit.bench.result_fixtures import conflict, failed, resources, run_result, write_results
 
 WINDOW = Window(start=0.0, measured_from=1.0, measured_to=11.0, end=11.0)
 KILL = [FaultEvent(at_s=3.0, kind="kill", until_s=7.0)]
@@ -136,6 +136,12 @@ def test_a_change_of_the_lead_along_an_axis_is_named(said):
     assert re.match(r"at conflicting operations, % = 100 \(and likewise at 50 and 75\), multipaxos leads", second)
 
 
+def test_a_busy_machine_is_named_with_the_answer(tmp_path):
+    stored = read_results(write_results(tmp_path, [run_result("x", "a", resources=resources(0.2)), *rates(b=[100])]))
+    print_brief(stored, Console(file=(output := io.StringIO()), width=200))
+    assert output.getvalue().splitlines()[1].startswith("Other programs kept the machine busy in 1 of 2 runs")
+
+
 def test_runs_that_all_failed_have_a_headline(said):
     assert said([failed()]) == "No run has measurements."
 
@@ -248,3 +254,5 @@ def test_a_closed_loop_is_ranked_by_time_since_any_outage_delays_one_operation()
 def test_a_fault_without_effect_says_so(said):
     run = run_result("x", "a", faults=KILL, impacts=[impact_of([(1.0, 1.01), (4.0, 4.04)])])
     assert said([run]) == "a had no operation delayed or failed (longest wait 40 ms)."
+    other = run_result("x", "b", faults=KILL, impacts=[impact_of([(1.0, 1.01), (4.0, 6.0)])])
+    assert said([run, other]).endswith("against 50% of operations delayed or failed (longest wait 2.0 s) for b.")

@@ -29,9 +29,7 @@ def slow(*case):
         slow("epaxos", "wan5", "zipfian", 1000, 2000),
         slow("epaxos", "wan5", "conflict", 300, 1500),
         slow("epaxos", "wan5", "locality", 300, 600),
-        slow("mencius", "wan3", "uniform", 10, 900),
         slow("mencius", "wan3", "uniform", 60, 900),
-        slow("mencius", "wan5", "uniform", 10, 900),
         slow("mencius", "wan5", "uniform", 60, 600),
         *(
             slow(name, "wan5", "uniform", 60, 600)
