@@ -9,7 +9,8 @@ import msgspec
 
 from bench.report.formatting import duration_text, percent_text
 from bench.report.views import ExperimentView, PointView
-from bench.results import FaultImpact, RunResult
+from bench.results import RunResult
+from bench.results.records import FaultImpact
 
 
 class ImpactRow(msgspec.Struct, frozen=True, kw_only=True):

@@ -13,8 +13,8 @@ import numpy as np
 
 from bench.load.closed_loop import PAUSE_AFTER_FAILURE_S
 from bench.load.measurements import Measurements, Reals, decode_spans
-from bench.results import FaultEvent, FaultImpact, decode_histogram, merge_histograms, percentile_ms
-from bench.results.records import STALL_MARGIN_MS
+from bench.results import FaultEvent, decode_histogram, merge_histograms, percentile_ms
+from bench.results.records import STALL_MARGIN_MS, FaultImpact
 
 USUAL_PERCENTILE: Final = 99
 
