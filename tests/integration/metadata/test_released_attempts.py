@@ -64,9 +64,11 @@ OLD_CLEANER = """
 import json, sys
 import synod
 from replica.metadata.check import check
+assert synod.download("net").read_text() == "weights"
 with synod.connect() as store:
     md, fork = synod.Metadata(store), int(sys.argv[1])
-    assert not store.call(check).faults and synod.download("net").read_text() == "weights"
+    faults = store.call(check).faults
+    assert not faults, faults
     print(json.dumps([point.value for point in md.metric(fork, "loss")]))
     md.delete(fork)
 """
@@ -137,6 +139,7 @@ def test_an_older_client_reads_resumes_checks_deletes_and_collects(tmp_path, mon
 def test_an_older_client_checks_and_deletes_a_fork_with_its_beginning_and_later_values(tmp_path, monkeypatch, release):
     sources, weights = released_sources(tmp_path / "release", release), tmp_path / "weights"
     monkeypatch.setenv("SYNOD_HOME", str(tmp_path))
+    monkeypatch.setenv("SYNOD_DATA_CACHE", str(tmp_path / "cache"))
     monkeypatch.setenv("SYNOD_ENDPOINTS", f"file:{tmp_path}/store")
     source = train("source", range(3), 2)
     weights.write_text("weights")
