@@ -8,7 +8,7 @@ from typing import Any
 import pandas as pd
 
 
-class MixedFrame(pd.DataFrame):
+class MixedFrame(pd.DataFrame):  # type: ignore[misc]
     """Keeps every value as it is. Only `to_parquet` writes a column that has no single type as text."""
 
     @property
