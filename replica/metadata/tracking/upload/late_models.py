@@ -70,10 +70,7 @@ class OutputRegistrar:
             metrics = record.checkpoint.metrics | await move_notes(backend, txn, run, record.external_id)
             record = replace(record, checkpoint=replace(record.checkpoint, metrics=metrics))
         fields |= await self._read_fields(backend, txn, header, record)
-        own, seen = self._own_change(header, record)
-        if txn.arrival.revision and not own.requested_at:  # it has waited for its pinned copy
-            seen = txn.arrival.revision - 1
-            own = own._replace(requested_at=seen)
+        own, seen = self._own_change(header, record, txn.arrival.revision)
         is_late = self._replay or now_ms() - record.time_ms > LATE_MS
         changed, newer = set[str](), None
         # However short its wait was, a model must not undo a promotion that was made meanwhile.
@@ -107,12 +104,14 @@ class OutputRegistrar:
                 "deleted or renamed after it was logged. Delete this one too if it must not be served"
             )
 
-    def _own_change(self, header: Header, record: LoggedFile) -> tuple[AliasChange, int]:
+    def _own_change(self, header: Header, record: LoggedFile, arrival: int) -> tuple[AliasChange, int]:
         """Return when a record was logged, and the revision of this store that its process had seen, or 0."""
         started = header.attempt or header.begin  # release 0.4.0 recorded no time for a model
         spool = header.key
         stamp = Stamp(record.time_ms or (started.time_ms if started else header.created_ms), spool[:SPOOL_DIGITS])
         seen = 0 if self._replay or header.restored_ms else record.revision  # it may be another store's
+        if arrival and not (seen and record.is_connected):  # it has waited for its pinned copy
+            return AliasChange(stamp, arrival - 1), arrival - 1
         return AliasChange(stamp, seen if record.is_connected else 0), seen
 
     async def _check_protected(
