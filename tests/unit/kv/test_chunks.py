@@ -5,7 +5,7 @@ import pytest
 from replica.kv.chunks import READ_CHUNK_BYTES, take_chunk
 
 
-@pytest.mark.parametrize(("size", "most"), [(10, 500), (READ_CHUNK_BYTES // 40, 48), (READ_CHUNK_BYTES, 16)])
+@pytest.mark.parametrize(("size", "most"), [(10, 500), (READ_CHUNK_BYTES // 40, 48), (READ_CHUNK_BYTES, 1)])
 def test_a_chunk_is_bounded_by_count_and_by_size(size: int, most: int) -> None:
     items = [(b"%d" % number, bytes(size)) for number in range(1200)]
     left = iter(items)
