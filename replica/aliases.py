@@ -73,7 +73,7 @@ class AliasFinder:
 
 def _hidden_directories(package: str) -> list[str]:
     """Return the directories on ``sys.path`` that would form the namespace package ``package`` without Synod's."""
-    candidates = (os.path.abspath(os.path.join(entry, package)) for entry in sys.path if isinstance(entry, str))
+    candidates = (os.path.abspath(os.path.join(str(entry), package)) for entry in sys.path)
     return [each for each in candidates if os.path.isdir(each) and not os.path.exists(f"{each}/__init__.py")]
 
 

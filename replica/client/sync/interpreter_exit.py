@@ -39,7 +39,8 @@ class ExitHook:
         """Close ``store`` at exit. It is referenced weakly."""
         hook = None if cls._current is None else cls._current()
         if hook is None or hook._pid != os.getpid():
-            hook = atexit.register(cls())
+            hook = cls()
+            atexit.register(hook)
             cls._current = weakref.ref(hook)
         hook._stores.add(store)
 
