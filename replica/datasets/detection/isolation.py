@@ -57,7 +57,7 @@ class ColumnEvidence:
         return {each for each in found - self._right if self._counts[each] >= MODE_SHARE * self._rows}
 
     def misleading_values(self) -> set[str]:
-        """Return the values whose labels would teach a classifier that ordinary cells are wrong."""
+        """Return the values from whose labels a classifier would learn that ordinary cells are wrong."""
         found = self.isolated_values()
         if not self._is_table_sampled:
             found |= {value for value in self._corrections if self._is_quantity(value) and self._looks_right(value)}
