@@ -26,7 +26,8 @@ _DAYS: Final = ("%d-%b", "%b-%d", "%m-%d", "%d-%m")
 _NO_YEAR: Final = 1904
 """Stands for the year of such a date. It is a leap year."""
 _CLOCK: Final = re.compile(r"(?i)(?:^|[T ])(\d{1,2}):(\d\d)(?::(\d\d)(?:\.\d+)?)?(?:\s?([ap])\.?m\.?)?$")
-_SCIENTIFIC: Final = re.compile(r"-?\d(?:[.,](\d+))?E[-+]\d+")
+_SCIENTIFIC: Final = re.compile(r"-?\d(?:[.,](\d+))?(?:E[-+]\d+|e\+(?:1[5-9]|[2-9]\d))")
+"""As a spreadsheet writes it, or as a long number is read from a workbook."""
 _ROUNDED: Final = re.compile(r"-?(?=[\d.,]{11})\d+[.,](\d+)")
 """The format General shows eleven characters of a longer number."""
 CHARACTERS_MAX: Final = 40
@@ -60,8 +61,11 @@ def may_be_rewritten(value: str, shown: str) -> bool:
         value = f"-{value[1:-1]}"
     for pattern, notation in ((_SCIENTIFIC, "e"), (_ROUNDED, "f")):
         if digits := pattern.fullmatch(shown):
-            rounded = format(number_of(value.replace(",", ".")), f".{len(digits[1] or '')}{notation}")
-            return float(rounded) == float(shown.replace(",", ".")) or may_be_same(value, shown)
+            exact, written = number_of(value.replace(",", ".")), float(shown.replace(",", "."))
+            rounded = float(format(exact, f".{len(digits[1] or '')}{notation}"))
+            # LibreOffice rounds twice, so its last digit may be off by one.
+            is_close = notation == "e" and math.isclose(exact, written, rel_tol=10.0 ** (1 - DIGITS_MAX))
+            return rounded == written or is_close or may_be_same(value, shown)
     (day, minute, second), (shown_day, shown_minute, shown_second) = _split_time(value), _split_time(shown)
     if minute != shown_minute or shown_second not in {second, 0}:
         return False
@@ -104,10 +108,9 @@ class ColumnFormats:
 
     def is_damaged(self, right: str) -> bool:
         """Return True if a value looks like what a spreadsheet makes of one that is typed as the column spells it."""
-        if right in {"TRUE", "FALSE"}:
-            return self._values.keys().isdisjoint({"TRUE", "FALSE"}) and any(
-                each.lower() in {"true", "false"} for each in self._values
-            )
+        if right.lower() in {"true", "false"}:
+            cases = {(each.isupper(), each.islower()) for each in self._values if each.lower() in {"true", "false"}}
+            return bool(cases) and (right.isupper(), right.islower()) not in cases
         if _SYMBOL.search(right) and ".00" in right:
             return not any(_SYMBOL.search(each) and "." in each for each in self._formats)
         if not math.isnan(number_of(right)) and not self._numbers and any(map(_SYMBOL.search, self._formats)):
