@@ -145,7 +145,8 @@ def _headline(saved: Saved) -> str:
     own, other = (numbers(output["sides"][side]["sustained"]) for side in ("Synod", "MLflow"))
     return (
         "![Search latency as trainings are added, on Synod and on MLflow's server](docs/images/headline.png)\n\n"
-        f"On one small machine, Synod sustained {own} live trainings with searches under a second. MLflow's server\n"
+        f"On one small machine, Synod sustained {own} live trainings while a search of their runs took under a second. "
+        "MLflow's server\n"
         f"on PostgreSQL sustained {other} "
         "([method and limits](docs/reference/performance.md#live-trainings-and-searches))."
     )

@@ -49,6 +49,6 @@ def test_the_examples(trained_model):
 
 
 def test_internal_methods_say_so():
-    for name in ("carry_out", "own_turn", "fetch_behind"):
+    for name in ("fetch_behind", "scan_prefix", "take_over"):
         assert inspect.getdoc(getattr(synod.AsyncMetadata, name)).startswith("Internal")
     assert not inspect.getdoc(synod.AsyncMetadata.find).startswith("Internal")
