@@ -44,7 +44,7 @@ def renew_user(state: AuthState, request: kv.AddExternalLogin | kv.WithProfile, 
     mapped = {role for role in sign_in.roles if role in state.roles and role != ROOT}
     roles = tuple(sorted(mapped.difference(restriction.removed_roles)))
     user_state = _state_after(request, restriction)
-    if known is None and user_state == "blocked":
+    if known is None and (user_state == "blocked" or _is_blocked_by_name(state, person)):
         raise OperationFailed(AuthFailure.BLOCKED, "an administrator has blocked this person")
     if known is None and not (roles and user_state == "active"):
         raise OperationFailed(AuthFailure.ROLE_NOT_GRANTED, "none of the user's groups maps to an existing role")
@@ -91,6 +91,17 @@ def _state_after(request: kv.AddExternalLogin | kv.WithProfile, restriction: Res
     if isinstance(request, kv.WithProfile) and not request.has_groups_claim:
         return "suspended"
     return "active"
+
+
+def _is_blocked_by_name(state: AuthState, person: Person) -> bool:
+    """Return True if a person has no verified address, and is named after one that was blocked while it had no user.
+
+    Such a block knows no subject, as after a user's deletion. Without this, it would have no effect with a provider
+    that gives the address only as a name.
+    """
+    address = "" if person.address else address_in_name(person.name)
+    unidentified = Person(address, address=address)
+    return any(each.blocked and each.person == unidentified for each in state.restrictions.records())
 
 
 def _used_tokens(sign_in: kv.AddExternalLogin, known: ExternalUser | None) -> tuple[str, ...]:

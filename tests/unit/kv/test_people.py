@@ -110,6 +110,16 @@ def test_an_address_is_blocked_before_its_first_sign_in_and_in_the_names_of_leve
         assert site.admin(kv.SetBlocked(name, True)) == AuthFailure.USER_UNKNOWN
 
 
+def test_a_block_after_the_deletion_keeps_out_a_person_whose_address_is_only_in_the_name():
+    site = Site()
+    site.sign_in(address="")
+    site.admin(kv.DeleteUser(EVE), kv.SetBlocked(EVE, True))
+    assert site.sign_in(address="") is None
+    assert site.put(site.sign_in(subject="2", address="other@example.org")) == "ok"
+    site.admin(kv.SetBlocked(ADDRESS, False))
+    assert site.put(site.sign_in(address="")) == "ok"
+
+
 def test_a_deleted_users_name_stays_with_its_restriction():
     site = Site()
     site.sign_in(address="")
