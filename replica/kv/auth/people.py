@@ -43,6 +43,7 @@ def find_person(wanted: str, users: Sequence[Person], restrictions: Iterable[Res
     named = [each for each in known if each.name == wanted and each.subject]
     if not named and (address := address_in_name(wanted)):
         named = [Person(address, address=address)]
+        named += [each for each in users if each.address == address]  # their restrictions may hold a former address
     found = {each for each in known if any(is_same_person(each, other) for other in named)}
     return sorted(found or named)
 

@@ -143,6 +143,17 @@ def test_a_removal_lasts_until_it_is_lifted(removal):
     assert site.put(site.sign_in()) == "ok"
 
 
+@pytest.mark.parametrize("restriction", [kv.SetRolesRemoved(EVE, ("app",), True), kv.SetBlocked(EVE, True)])
+def test_a_restriction_is_lifted_by_the_address_that_the_person_has_now(restriction):
+    site, married = Site(), "eve.smith@example.org"
+    site.sign_in()
+    site.admin(restriction)
+    site.sign_in(address=married)
+    site.admin(kv.SetRolesRemoved(married, ("app",), False), kv.SetBlocked(married, False))
+    assert not site.auth.restrictions
+    assert site.put(site.sign_in(address=married)) == "ok"
+
+
 def test_below_level_6_nothing_is_recorded_that_an_earlier_release_would_not():
     site = Site(LEVEL_5)
     site.sign_in(level=LEVEL_5)
