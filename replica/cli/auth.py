@@ -110,7 +110,10 @@ def delete_user(cluster: Auth, name: str) -> Report:
         roster.warn_of_namesake(namesake, "is not deleted")
     status = cluster.delete_user(name)
     if name in roster.external_users and roster.state_of(name) != "blocked":
-        warn(f"{name} can sign in again while the provider allows it: `synod user block` prevents that")
+        remedy = "it has no address, so it can be blocked only after its next sign-in"
+        if address := roster.address_of(name):
+            remedy = f"`synod user block {address}` prevents that"
+        warn(f"{name} can sign in again while the provider allows it: {remedy}")
     return _report(status, f"user {name} deleted")
 
 

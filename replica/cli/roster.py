@@ -45,6 +45,11 @@ class Roster:
             return "expired"
         return state
 
+    def address_of(self, user: str) -> str:
+        """Return a user's verified address, or else the one in its name; empty if there is neither."""
+        person = self.people.get(user)
+        return person.address if person and person.address else address_in_name(user)
+
     def mark(self, user: str) -> str:
         """Return a user's name, followed by its state unless it is active."""
         state = self.state_of(user)
@@ -63,13 +68,15 @@ class Roster:
         """Return the other users that may be the same person: those with the same address, or name but for ``~N``."""
         names = {base_name(wanted), EXTERNAL_PREFIX + (address_in_name(wanted) or wanted)}
         by_name = {name.lower() for name in names if name.startswith(EXTERNAL_PREFIX)}
+        if wanted.startswith(EXTERNAL_PREFIX):  # people often had a local user before single sign-on
+            by_name |= {base_name(wanted).removeprefix(EXTERNAL_PREFIX).lower(), self.address_of(wanted)}
         by_address = {each.person.name for each in self.find(wanted)}
         others = (user.name for user in self.records.users if user.name != wanted)
         return [name for name in others if name in by_address or base_name(name).lower() in by_name]
 
     def warn_of_namesake(self, name: str, consequence: str) -> None:
         """Print a warning about a result of `namesakes_of`."""
-        kind = "the local user" if self.is_misnamed(name) else "the user"
+        kind = "the user" if name in self.external_users else "the local user"
         warn(f"{kind} {name} may be the same person, and {consequence}")
 
 

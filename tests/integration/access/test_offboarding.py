@@ -175,6 +175,19 @@ async def test_commands_name_the_namesakes_that_they_leave(site, provider, monke
     assert "local user" in (await site.synod("user block ada", 5)).stderr
 
 
+async def test_a_block_names_the_local_user_that_it_leaves_and_a_deletion_says_how_to_block(site, provider):
+    await site.synod("user add ada@example.org --no-password")
+    assert not await site.sign_in(site.browser)
+    assert "the local user ada@example.org may be the same person" in (await site.synod(f"user block {ADA}")).stderr
+
+    provider.set_user("2", groups=["leads"])
+    assert not await site.sign_in(site.browser, "2")
+    assert "only after its next sign-in" in (await site.synod("user delete sso:2")).stderr
+    provider.set_user("3", email="ken@example.org", groups=["leads"])
+    assert not await site.sign_in(site.browser, "3")
+    assert "`synod user block ken@example.org`" in (await site.synod("user delete sso:ken@example.org")).stderr
+
+
 async def accepting_apis(site, browser, token):
     """Return the APIs that accept a token. Any other must have refused it as unauthenticated."""
     bearer, accepted = {"authorization": f"Bearer {token}"}, {}
