@@ -139,7 +139,9 @@ class AliasStore:
     async def _read_target(self, txn: TransactionBuilder, alias: str, ref: Ref) -> Artifact:
         """Read an artifact for update, and check that it may have the alias."""
         name, word = split_name(alias)
-        target = await self._assets.read_artifact(txn, await self._resolver.target_of(name, ref, txn.revision))
+        # While the call waited for a copy, a reference such as ``net@latest`` may have come to name another version.
+        identity = txn.arrival.version or await self._resolver.target_of(name, ref, txn.revision)
+        target = await self._assets.read_artifact(txn, identity)
         if target.type == MODEL_TYPE and word.isdecimal() and "@" in alias:
             raise InvalidValue(f"{alias!r} names a version and cannot be an alias")
         if target.state in {PURGED, DRAFT}:

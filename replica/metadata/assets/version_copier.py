@@ -68,7 +68,7 @@ class VersionCopier:
         if txn.stale:  # a replica that lags gives no arrival, and may not know that the version is pinned
             raise AttemptOutdated
         if not arrival.revision:
-            arrival.revision, arrival.time_ms = txn.revision + 1, now_ms()
+            arrival.revision, arrival.time_ms, arrival.version = txn.revision + 1, now_ms(), version.id
         try:
             await job.run(await self.locate(version.uri), txn.revision, arrival.revision)
         except (ContentError, OSError) as error:

@@ -51,6 +51,8 @@ class Arrival:
     revision: int = 0
     """The first revision after its arrival. The waiting call writes, so every later call has a greater one."""
     time_ms: int = 0
+    version: int = 0
+    """The id of the version whose copy it waits for."""
 
 
 class Reader(Protocol):

@@ -108,6 +108,15 @@ def test_a_later_request_supersedes_a_promotion_with_a_status_that_mlflow_does_n
     assert (lead.md.resolve(ALIAS).name, copies.begun[2]) == ("net@2", 1)
 
 
+def test_a_promotion_keeps_the_version_that_its_reference_named_when_it_arrived(protected, copies):
+    lead = protected.maintainer
+    copies.gates[3].set()
+    promotion = copies.start(lead.md.alias, ALIAS, "net@latest")
+    protected.writer.log(GOOD)
+    copies.finish(2, promotion)
+    assert (lead.md.resolve(ALIAS).name, copies.begun) == ("net@2", {2: 1})
+
+
 def test_a_later_stage_of_the_same_version_supersedes_its_promotion_but_a_description_does_not(protected, copies):
     lead, writer = protected.maintainer, protected.writer
     third = writer.log(OTHER)
