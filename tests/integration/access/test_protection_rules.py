@@ -61,6 +61,16 @@ def test_a_rule_for_models_leaves_data_sets_to_writers(team):
     writer.md.set_stage("net@2", "Production")
 
 
+def test_the_models_page_lets_the_user_choose_whether_a_rule_covers_data_sets(team):
+    lead = team.maintainer
+    assert '<input type="checkbox" name="models_only" value="True" checked>' in lead.http.get("/models").text
+    assert lead.form("/change/0/protect", alias="live", models_only="True").is_redirect
+    assert "rows.csv" not in copied(team)
+    # A console copies nothing from outside its artifact root.
+    assert "table@1.0.0 cannot be pinned" in lead.form("/change/0/protect", alias="live").text
+    assert [rule.models_only for rule in lead.md.protection().rules if rule.alias == "live"] == [True, False]
+
+
 def test_freezing_has_its_own_name_and_a_forgotten_alias_is_pointed_out(protected):
     admin = protected.admin
     assert admin.cli("md protect-alias").exit_code == 2
