@@ -23,8 +23,8 @@ from replica.datasets.content.digests import Progress, ProgressMeter
 from replica.datasets.content.errors import ContentError, NoData
 from replica.datasets.content.manifest import MANIFEST, Manifest
 from replica.metadata.assets.stored_files import SHA256, find_root, map_in_threads
-from replica.metadata.backup.repository import BackupError, CatalogEntry, Repository, has_content
-from replica.metadata.backup.scrubbing import find_damaged, mark_damaged, record_rehearsal
+from replica.metadata.backup.repository import BackupError, CatalogEntry, Repository
+from replica.metadata.backup.scrubbing import find_damaged, mark_damaged, record_rehearsal, verify_blob
 from replica.metadata.backup.trace_files import TRACES
 from replica.metadata.check import check
 from replica.metadata.model import FILE_TYPE, Artifact
@@ -184,7 +184,7 @@ def _verify_blobs(repository: Repository, placements: Sequence[Placement], progr
     meter = ProgressMeter(progress, sum(sizes.values()))
 
     def verify(digest: str) -> bool | None:
-        is_intact = has_content(repository.blob(digest), sizes[digest], digest)
+        is_intact = verify_blob(repository, digest, sizes[digest])
         meter.add(sizes[digest])
         return is_intact
 

@@ -42,29 +42,26 @@ def store_files(origin: Source, target: Source, files: Sequence[File], meter: Pr
 
 
 def store_file(
-    origin: Source, target: Source, file: File, meter: ProgressMeter, *, owned: bool, fsync: bool = True
+    origin: Source,
+    target: Source,
+    file: File,
+    meter: ProgressMeter,
+    *,
+    owned: bool,
+    fsync: bool = True,
+    overwrite: bool = False,
 ) -> None:
     """Copy a local file, unless the target already has it. A file on a web server is only compared.
 
     If ``owned``, the target's name contains the digest, so different content there is a broken copy and is replaced.
+    With ``overwrite``, the target is replaced without being read.
 
     Raises:
         Changed: another file is at the target and was left alone, or the origin changed since it was digested.
         ContentError: the target cannot be written (`WriteFailed`, `AccessDenied` or `Unavailable`).
     """
     with write_errors(target.uri):
-        try:
-            # Downloading a remote copy to compare it would cost more than the upload that it saves.
-            trusted = owned and target.path is None
-            present = target.size() == file.size if trusted else matches(target, file)
-        except NoData:
-            if is_web(target.uri):
-                raise
-            present = False
-        else:
-            if not present and not owned:
-                raise Changed(f"another file is at {target.uri}, and other versions may use it: choose another URI")
-        if present:
+        if not overwrite and _is_present(target, file, owned=owned):
             meter.add(file.size)
         elif target.path is not None:
             try:
@@ -81,6 +78,20 @@ def store_file(
             ConsoleUpload(target.console, target.filesystem()[1], origin, file, meter).run()
         else:
             _put(origin, target, file, meter)
+
+
+def _is_present(target: Source, file: File, *, owned: bool) -> bool:
+    try:
+        # Downloading a remote copy to compare it would cost more than the upload that it saves.
+        trusted = owned and target.path is None
+        present = target.size() == file.size if trusted else matches(target, file)
+    except NoData:
+        if is_web(target.uri):
+            raise
+        return False
+    if not present and not owned:
+        raise Changed(f"another file is at {target.uri}, and other versions may use it: choose another URI")
+    return present
 
 
 def _put(origin: Source, target: Source, file: File, meter: ProgressMeter) -> None:

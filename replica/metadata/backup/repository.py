@@ -184,12 +184,13 @@ class Repository:
         """Add a file, unless it is there. A suspect, or with ``verify`` any blob, is read, and replaced if damaged."""
         if digest in self.written or self._has_blob(size, digest, verify=verify or digest in self.suspects):
             return
-        try:
+        if digest in self.damaged:
+            try:
+                copy_file(origin, self._own_blob(digest), size, digest, overwrite=True)
+            except (Changed, NoData) as error:
+                raise type(error)(f"its copy in the backup is damaged, and cannot be replaced: {error}") from None
+        else:
             copy_file(origin, self._own_blob(digest), size, digest)
-        except (Changed, NoData) as error:
-            if digest not in self.damaged:
-                raise
-            raise type(error)(f"its copy in the backup is damaged, and cannot be replaced: {error}") from None
         self.written[digest] = size
 
     def _has_blob(self, size: int, digest: str, *, verify: bool) -> bool:
@@ -202,10 +203,11 @@ class Repository:
             is_intact = hash_file(blob) == digest
         except NoData:
             return False
-        except (ContentError, OSError) as error:
-            if not isinstance(error, Unavailable):  # an outage says nothing about this blob
-                self.damaged.add(digest)
+        except Unavailable:  # an outage says nothing about this blob
             raise
+        except (ContentError, OSError):  # such as a bad sector
+            self.damaged.add(digest)
+            return False
         if is_intact:
             self.verified[digest] = found
         else:
@@ -308,8 +310,11 @@ def has_content(file: Source, size: int, digest: str) -> bool | None:
         return None
 
 
-def copy_file(origin: Source, target: Source, size: int, digest: str) -> None:
-    """Copy a file atomically and durably. Raises `Changed`, and keeps the target, if it does not have the digest."""
+def copy_file(origin: Source, target: Source, size: int, digest: str, *, overwrite: bool = False) -> None:
+    """Copy a file atomically and durably. Raises `Changed`, and keeps the target, if it does not have the digest.
+
+    With ``overwrite``, the target is neither read nor deleted first.
+    """
     mismatch = Changed(f"{origin.uri} does not match its digest")
     with ExitStack() as stack, write_errors(target.uri):
         if target.path is not None:
@@ -322,10 +327,10 @@ def copy_file(origin: Source, target: Source, size: int, digest: str) -> None:
                 origin = Source(scratch.name)
             if hash_file(origin) != digest:
                 raise mismatch
-            if has_content(target, size, digest) is False:  # `store_file` would compare only its size
+            if not overwrite and has_content(target, size, digest) is False:  # `store_file` compares only its size
                 remove_file(target)
         try:
-            store_file(origin, target, File("", size, digest), ProgressMeter(None, 0), owned=True)
+            store_file(origin, target, File("", size, digest), ProgressMeter(None, 0), owned=True, overwrite=overwrite)
         except Changed:
             raise mismatch from None
 

@@ -22,8 +22,7 @@ from typing import Final
 import msgspec
 
 from replica.datasets.content.errors import ContentError, NoData
-from replica.metadata.assets.stored_files import hash_file
-from replica.metadata.backup.repository import Repository
+from replica.metadata.backup.repository import Repository, has_content
 
 SCRUB_BYTES: Final = 1 << 30
 """What one backup reads for this by default."""
@@ -95,7 +94,9 @@ class Scrub:
         """Advance the rotation, and mark exactly the blobs that are still damaged. Raises `ContentError`."""
         repository = self._repository
         intact = repository.written.keys() | repository.verified.keys()
-        damaged = {digest for digest in (self._marked | repository.damaged) - intact if self._exists(digest)}
+        damaged = repository.damaged - intact
+        # This backup has not read the marked blobs that only earlier snapshots need.
+        damaged |= {digest for digest in self._marked - intact - damaged if self._keeps_mark(digest)}
         report = ScrubReport(
             files=len(repository.verified),
             bytes=sum(repository.verified.values()),
@@ -118,21 +119,28 @@ class Scrub:
             report.warnings.append(f"the next backup verifies the same copies again: {error}")
         return report
 
-    def _exists(self, digest: str) -> bool:
-        with suppress(NoData):
-            self._repository.blob(digest).size()
-            return True
-        return False
+    def _keeps_mark(self, digest: str) -> bool:
+        with suppress(ContentError):
+            return bool(find_damaged(self._repository, [digest]))
+        return True
 
 
 def find_damaged(repository: Repository, digests: Iterable[str]) -> set[str]:
-    """Return those of the blobs that exist, and do not match their digests."""
-    found = set()
-    for digest in set(digests):
-        with suppress(NoData):
-            if hash_file(repository.blob(digest)) != digest:
-                found.add(digest)
-    return found
+    """Return those of the blobs that exist, and are damaged. Raises `ContentError`."""
+    return {digest for digest in set(digests) if verify_blob(repository, digest) is False}
+
+
+def verify_blob(repository: Repository, digest: str, size: int | None = None) -> bool | None:
+    """Return whether a blob is intact, or None if it is missing. Raises `ContentError`, as in an outage."""
+    blob = repository.blob(digest)
+    try:
+        return has_content(blob, blob.size() if size is None else size, digest)
+    except NoData:
+        return None
+    except ContentError:
+        raise
+    except OSError:  # such as a bad sector
+        return False
 
 
 def mark_damaged(repository: Repository, digests: Iterable[str]) -> bool:

@@ -1,5 +1,6 @@
 """Damage in a backup and an alias that differs from its pin are found, repaired if possible, and reported."""
 
+import errno
 import hashlib
 import json
 import re
@@ -7,8 +8,10 @@ import re
 import pytest
 
 from replica.datasets.content.errors import WriteFailed
+from replica.datasets.content.remote import write_bytes
+from replica.datasets.content.sources import Source
 from replica.metadata.backup.repository import Repository
-from replica.metadata.backup.scrubbing import BLOB_COST_BYTES_MIN, choose_share
+from replica.metadata.backup.scrubbing import BLOB_COST_BYTES_MIN, Scrub, choose_share, mark_damaged
 from replica.metadata.model import MODEL_STAGE_TAG
 from tests.integration.access.protected_team import GOOD, protected_team, running_site
 from tests.support.trainings import wait_until
@@ -112,6 +115,48 @@ def test_the_backup_of_one_store_rotates_through_its_copies_within_its_limit(pro
     result = protected.admin.cli(f"restore {backups} --rehearse")
     assert (result.exit_code, f"`synod md backup {backups} --verify`" in result.output) == (1, True), result.output
     assert "is replaced from its original" in protected.admin.run(f"md backup {backups} --scrub-mib 0")
+
+
+def test_a_copy_on_a_bad_sector_is_marked_by_a_rehearsal_and_replaced(team, monkeypatch):
+    def open_stream(source):
+        if source.path == str(blob) and blob.stat().st_ino == inode:
+            raise OSError(errno.EIO, "Input/output error")
+        return original(source)
+
+    back_up(team)
+    (blob,) = team.backups.rglob(hashlib.sha256(WEIGHTS).hexdigest())
+    inode, original = blob.stat().st_ino, Source._open_stream
+    monkeypatch.setattr(Source, "_open_stream", open_stream)
+    rehearsal = team.admin.cli(f"restore {team.backups} --rehearse")
+    assert len(back_up(team)["scrub"]["replaced"]) == 1
+    assert (blob.stat().st_ino != inode, blob.read_bytes()) == (True, WEIGHTS)
+    assert (rehearsal.exit_code, "are marked: the next backup" in rehearsal.output) == (1, True)
+
+
+def test_a_damaged_copy_in_an_object_store_is_overwritten_without_a_deletion(tmp_path, monkeypatch):
+    location, digest = f"memory://{tmp_path.name}", f"sha256:{hashlib.sha256(WEIGHTS).hexdigest()}"
+    (tmp_path / "weights").write_bytes(WEIGHTS)
+    repository = Repository(location)
+    write_bytes(repository.blob(digest), bytes(len(WEIGHTS)))
+    monkeypatch.setattr("replica.metadata.backup.repository.remove_file", None)
+    repository.save(Source(str(tmp_path / "weights")), len(WEIGHTS), digest, verify=True)
+    assert b"".join(repository.blob(digest).stream()) == WEIGHTS
+
+
+def test_a_marked_copy_that_only_earlier_snapshots_need_loses_its_mark_once_it_is_intact(tmp_path):
+    def find_damage():
+        scrub = Scrub(Repository(backups), 0)
+        scrub.begin([])
+        return len(scrub.finish().damaged)
+
+    backups, digest = tmp_path / "backups", f"sha256:{hashlib.sha256(WEIGHTS).hexdigest()}"
+    (tmp_path / "weights").write_bytes(WEIGHTS)
+    Repository(backups).save(Source(str(tmp_path / "weights")), len(WEIGHTS), digest, verify=False)
+    blob = damage(backups)
+    mark_damaged(Repository(backups), [digest])
+    assert find_damage() == 1
+    blob.write_bytes(WEIGHTS)  # from another backup
+    assert (find_damage(), list(backups.glob("scrub/damaged/*"))) == (0, [])
 
 
 @pytest.mark.parametrize("limit", [1, BLOB_COST_BYTES_MIN, 5 << 20, 1 << 30])
