@@ -3,7 +3,8 @@
 A version starts with a copy of the process's last values. In a loop that saves and then validates, that copy has the
 previous epoch's loss. Only the process knows which came first, the save or the value, so it records that here:
 
-- A value at exactly a version's step is that version's, unless the caller gave one.
+- A value at exactly a version's step is that version's, unless the caller gave one. Once it has such a value, that is
+  final when the process logs at another step or saves again: the next fold or trial counts the same steps anew.
 - A ``keep_best`` metric that follows its save at another step is *unaligned*: a version's copy may then describe the
   version before it, and retention spares both.
 """
@@ -42,6 +43,8 @@ class _Save(msgspec.Struct, kw_only=True):
     keep_best: Collection[str]
     open_names: Collection[str] | None
     """The metrics that it may still receive; None for all."""
+    measured: dict[str, int]
+    """The metrics whose values were logged at its own step, each with the `SavedVersions._period` of that call."""
     logged_before: Collection[str]
     """The metrics that the process had logged by then."""
     last_before: Collection[str]
@@ -63,7 +66,7 @@ class _Series:
         self._open_from: dict[str, int] = {}
         """For each metric, the number of the oldest save that may still receive it."""
 
-    def match(self, step: _Step, values: Mapping[str, float]) -> list[tuple[_Save, list[str]]]:
+    def match(self, step: _Step, values: Mapping[str, float], period: int) -> list[tuple[_Save, list[str]]]:
         """Give the saves at a step their values, and return them with the names."""
         self._steps.update(dict.fromkeys(values, step))
         for name in self.newest.keep_best:
@@ -75,7 +78,7 @@ class _Series:
         for save in self.by_step.get(step, ()):
             names = []
             for name, value in values.items():
-                if self._accepts(save, name):
+                if self._accepts(save, name) and save.measured.setdefault(name, period) == period:
                     save.metrics[name] = value
                     names.append(name)
             if names:
@@ -126,6 +129,11 @@ class SavedVersions:
         self._warn_once = warn_once
         self._series: dict[str, _Series] = {}
         self._lock = threading.RLock()  # a signal handler may log
+        self._step: _Step | None = None
+        self._names: set[str] = set()
+        """The step of the last call of ``log``, and the metrics that were logged since the process reached it."""
+        self._period = 0
+        """Counts the saves and the changes of `_step`."""
         self.decides_retention = False
         """A version has received a value of one of its ``keep_best`` metrics."""
 
@@ -149,14 +157,17 @@ class SavedVersions:
         elif has_own_metrics:
             open_names = checkpoint.keep_best.keys() - checkpoint.metrics.keys()
         with self._lock:
-            series = self._series.get(model)
+            series, step = self._series.get(model), (checkpoint.step, checkpoint.relative)
+            measured = self._names.intersection(checkpoint.metrics) if step == self._step else set()
+            self._period += 1
             save = _Save(
                 external_id=external_id,
                 number=0 if series is None else series.newest.number + 1,
-                step=(checkpoint.step, checkpoint.relative),
+                step=step,
                 metrics=dict(checkpoint.metrics),
                 keep_best=checkpoint.keep_best,
                 open_names=open_names,
+                measured=dict.fromkeys(measured, self._period),
                 logged_before=[name for name in checkpoint.keep_best if name in logged],
                 last_before=() if last is None else last.values,
             )
@@ -178,12 +189,17 @@ class SavedVersions:
 
     def match(self, step: int, relative: bool, values: Mapping[str, float]) -> dict[str, list[str]] | None:
         """Return the names of those values that belong to saved versions, by external id; usually None."""
+        if (at := (step, relative)) == self._step:
+            self._names.update(values)
+        else:
+            self._step, self._names = at, set(values)
+            self._period += 1
         if not self._series:
             return None
         matched = {}
         with self._lock:
             for series in self._series.values():
-                for save, names in series.match((step, relative), values):
+                for save, names in series.match(at, values, self._period):
                     matched[save.external_id] = names
                     self.decides_retention |= any(name in save.keep_best for name in names)
         return matched or None

@@ -83,6 +83,21 @@ def test_validation_by_epoch_does_not_reach_the_version_of_that_batch(job, save,
     assert "both candidates" not in caplog.text
 
 
+@pytest.mark.parametrize("saves_first", [False, True])
+def test_trials_that_count_the_same_steps_again_leave_earlier_versions_their_values(job, save, saves_first):
+    with job.start() as run:
+        for trial, loss in enumerate(LOSSES):
+            run.log({"train": trial}, step=0)
+            run.log({"train": trial} if saves_first else {"train": trial, "val": loss + 1}, step=1)
+            save(run, trial, **BEST)
+            run.log({"val": loss}, step=1)
+    ranked = job.md.model_versions("net", order_by="metrics.val")
+    assert [(each.custom["content"], each.metrics) for each in ranked] == [
+        (1, {"train": 1, "val": 0.1}),
+        (3, {"train": 3, "val": 0.7}),
+    ]
+
+
 def test_saves_between_validations_need_no_warning(job, save, caplog):
     with job.start() as run:
         for step in range(1, 7):
