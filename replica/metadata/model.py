@@ -87,6 +87,9 @@ LOGGED_PROPERTY: Final = RESERVED + "logged_time"
 UNALIGNED_PROPERTY: Final = RESERVED + "unaligned"
 """The custom property of a version with the names of those of its metrics that may describe the version before it."""
 
+VALIDATED_PROPERTY: Final = RESERVED + "validated"
+"""The custom property of a version with the ``keep_best`` values that were logged right before it, at another step."""
+
 WRITER_PROPERTY: Final = RESERVED + "writer"
 """The custom property of a directory that a rank has logged: ``ATTEMPT/RANK``."""
 

@@ -22,6 +22,7 @@ from replica.metadata.model import (
     MODEL_TYPE,
     PURGED,
     UNALIGNED_PROPERTY,
+    VALIDATED_PROPERTY,
     Artifact,
     Best,
     asset_name_of,
@@ -112,12 +113,14 @@ async def read_superseded(
 def best_candidates(
     metrics: Sequence[Mapping[str, float]], properties: Sequence[Mapping[str, Any]], name: str, direction: Best
 ) -> list[int]:
-    """Return the index of the best checkpoint; also that of the one before it, if the value may be that one's."""
+    """Return the index of the best checkpoint, and those of others that may be the best (`tracking.saved_versions`)."""
     best = best_index(metrics, name, direction)
+    validated = [{**own, **each.get(VALIDATED_PROPERTY, {})} for own, each in zip(metrics, properties, strict=True)]
+    candidates = {best, best_index(validated, name, direction)}
     unaligned = properties[best].get(UNALIGNED_PROPERTY)
     if best > 0 and isinstance(unaligned, list) and name in unaligned:
-        return [best - 1, best]
-    return [best]
+        candidates.add(best - 1)
+    return sorted(candidates)
 
 
 def best_index(metrics: Sequence[Mapping[str, float]], name: str, direction: Best) -> int:

@@ -401,7 +401,7 @@ class Recorder:
             step = stated
         checkpoint = msgspec.structs.replace(self._checkpoint(step, metrics, directions), is_best=best)
         external_id = f"m-{uuid.uuid4().hex}"
-        unaligned = self._saved.add(
+        for_retention = self._saved.add(
             name,
             external_id,
             checkpoint,
@@ -409,9 +409,9 @@ class Recorder:
             logged=self._last_values,
             last=self._last_points,
         )
-        if unaligned:
+        if UNALIGNED_PROPERTY in for_retention:
             self.log.require_format(LATER_VALUES_FORMAT)
-            properties = properties | {UNALIGNED_PROPERTY: unaligned}
+        properties = properties | for_retention
         record = LoggedFile(name, external_id, model=True, aliases=full, properties=properties, checkpoint=checkpoint)
         return self._file(path, record, keep, None, background=background)
 

@@ -7,16 +7,20 @@ previous epoch's loss. Only the process knows which came first, the save or the 
   final when the process logs at another step or saves again: the next fold or trial counts the same steps anew.
 - A ``keep_best`` metric that follows its save at another step is *unaligned*: a version's copy may then describe the
   version before it, and retention spares both.
+- "Validate 0, save 1, validate 1" may be a loop that saves at ``epoch + 1``, or a check before a loop that saves first.
+  The later value counts, but a version also records the earlier one, and retention spares the best by either.
 """
 
 from __future__ import annotations
 
+import math
 import threading
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, Final, TypeAlias
 
 import msgspec
 
+from replica.metadata.model import UNALIGNED_PROPERTY, VALIDATED_PROPERTY
 from replica.metadata.tracking.spooling.records import Checkpoint, Points
 
 MODEL_METRICS_MAX: Final = 128
@@ -45,6 +49,8 @@ class _Save(msgspec.Struct, kw_only=True):
     """The metrics that it may still receive; None for all."""
     measured: dict[str, int]
     """The metrics whose values were logged at its own step, each with the `SavedVersions._period` of that call."""
+    validated: dict[str, float]
+    """The ``keep_best`` values that were logged right before it at another step, if the model's first save had them."""
     logged_before: Collection[str]
     """The metrics that the process had logged by then."""
     last_before: Collection[str]
@@ -56,7 +62,7 @@ class _Series:
     """The saves of one model."""
 
     def __init__(self, first: _Save) -> None:
-        self.newest = first
+        self.first = self.newest = first
         self.by_step = {first.step: [first]}
         self.unaligned: set[str] = set()
         self._steps: dict[str, _Step] = {}
@@ -146,8 +152,8 @@ class SavedVersions:
         given: Mapping[str, Any] | None,
         logged: Collection[str],
         last: Points | None,
-    ) -> list[str]:
-        """Note a save, with the caller's metrics and those ``logged`` so far. Returns its unaligned metrics."""
+    ) -> dict[str, Any]:
+        """Note a save, with the caller's metrics and those ``logged`` so far. Returns properties for retention."""
         has_own_metrics = given is not None
         open_names: Collection[str] | None = None
         if not checkpoint.metrics:
@@ -168,12 +174,14 @@ class SavedVersions:
                 keep_best=checkpoint.keep_best,
                 open_names=open_names,
                 measured=dict.fromkeys(measured, self._period),
+                validated={} if has_own_metrics else self._find_validated(checkpoint, series),
                 logged_before=[name for name in checkpoint.keep_best if name in logged],
                 last_before=() if last is None else last.values,
             )
+            properties: dict[str, Any] = {VALIDATED_PROPERTY: save.validated} if save.validated else {}
             if series is None:
                 self._series[model] = _Series(save)
-                return []
+                return properties
             if not has_own_metrics:
                 series.unaligned.update(series.find_unaligned(save))
             series.add(save)
@@ -185,7 +193,14 @@ class SavedVersions:
                 "have the value of the one before it. keep_best= spares both candidates. To rank them rightly, give "
                 "log_model and log the same step=, or validate first and pass metrics= to log_model",
             )
-        return unaligned
+        return properties | {UNALIGNED_PROPERTY: unaligned} if unaligned else properties
+
+    def _find_validated(self, checkpoint: Checkpoint, series: _Series | None) -> dict[str, float]:
+        """Return `_Save.validated` for the next save."""
+        if (checkpoint.step, checkpoint.relative) == self._step:
+            return {}
+        names = self._names.intersection(checkpoint.keep_best if series is None else series.first.validated)
+        return {name: value for name, value in checkpoint.metrics.items() if name in names and math.isfinite(value)}
 
     def match(self, step: int, relative: bool, values: Mapping[str, float]) -> dict[str, list[str]] | None:
         """Return the names of those values that belong to saved versions, by external id; usually None."""
@@ -196,12 +211,20 @@ class SavedVersions:
             self._period += 1
         if not self._series:
             return None
-        matched = {}
+        matched, ambiguous = {}, []
         with self._lock:
-            for series in self._series.values():
+            for model, series in self._series.items():
                 for save, names in series.match(at, values, self._period):
                     matched[save.external_id] = names
                     self.decides_retention |= any(name in save.keep_best for name in names)
+                    ambiguous += [(model, name) for name in names if name in save.validated]
+        for model, name in ambiguous:
+            self._warn_once(
+                f"unaligned {model!r} {name!r}",
+                f"{name!r} is logged right before a version of {model!r} is saved, and again at that version's step. "
+                "The version gets the later value, which may be the next one's. keep_best= spares both candidates. To "
+                "rank them rightly, give log_model the step= of its own validation, or pass metrics= to log_model",
+            )
         return matched or None
 
     def current_metrics(self, model: str) -> dict[str, dict[str, float]]:

@@ -73,6 +73,19 @@ def test_at_other_steps_both_candidates_stay_with_one_warning(job, save, caplog,
     assert all(word in warning for word in ("'val'", "step=", "metrics="))
 
 
+@pytest.mark.parametrize(("best", "offline"), [(0, False), (1, True)])
+def test_a_save_one_step_after_its_validation_keeps_the_best_and_warns(job, save, caplog, best, offline):
+    with job.start(step=0, offline=offline) as run:
+        for epoch, loss in enumerate((0.9, 0.8, 0.5, 0.7)):
+            run.log({"train": epoch}, step=epoch)
+            run.log({"val": 0.1 if epoch == best else loss}, step=epoch)
+            save(run, epoch, step=epoch + 1, **BEST)
+    assert not job.sync()
+    job.md.prune(job.run, 1, pattern="net", keep_best={"val": "min"})
+    assert contents(job) == [0, 1, 3]
+    assert caplog.text.count("both candidates") == 1
+
+
 def test_validation_by_epoch_does_not_reach_the_version_of_that_batch(job, save, caplog):
     with job.start() as run:
         for epoch, loss in enumerate((0.1, 0.9, 0.8, 0.7)):
