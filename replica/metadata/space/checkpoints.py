@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from fnmatch import fnmatchcase
+from itertools import pairwise
 from typing import Any, NamedTuple
 
 from replica.metadata.assets.file_tree import to_layer
@@ -105,9 +106,20 @@ async def read_superseded(
                         "that metric, so none was purged"
                     )
                 spared = {versions[index].id for index in best_candidates(metrics, properties, metric, direction)}
+                spared |= _find_unranked(versions, metric)
                 older = [identity for identity in older if identity not in spared]
         ids += older
     return ids
+
+
+def _find_unranked(versions: Sequence[Artifact], name: str) -> set[int]:
+    """Return each process's last version if a metric is unaligned. No next version has its value, so it may be best."""
+    return {
+        version.id
+        for version, following in pairwise(versions)
+        if name in version.custom.get(UNALIGNED_PROPERTY, ())
+        and (version.position and version.position.spool) != (following.position and following.position.spool)
+    }
 
 
 def best_candidates(

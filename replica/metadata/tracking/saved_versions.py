@@ -211,7 +211,8 @@ class SavedVersions:
             self._period += 1
         if not self._series:
             return None
-        matched, ambiguous = {}, []
+        matched = {}
+        ambiguous: list[tuple[str, str]] = []
         with self._lock:
             for model, series in self._series.items():
                 for save, names in series.match(at, values, self._period):

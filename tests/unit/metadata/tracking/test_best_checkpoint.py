@@ -86,6 +86,17 @@ def test_a_save_one_step_after_its_validation_keeps_the_best_and_warns(job, save
     assert caplog.text.count("both candidates") == 1
 
 
+def test_at_other_steps_the_last_version_before_a_requeue_stays(job, save):
+    for losses in ((0.9, 0.8, 0.1), (0.5, 0.6, 0.7)):
+        run = job.start()
+        for loss in losses:
+            run.log({"train": loss})
+            save(run, loss, **BEST)
+            run.log({"val": loss})
+        run.finish(PREEMPTED)
+    assert contents(job) == [0.1, 0.5, 0.6, 0.7]
+
+
 def test_validation_by_epoch_does_not_reach_the_version_of_that_batch(job, save, caplog):
     with job.start() as run:
         for epoch, loss in enumerate((0.1, 0.9, 0.8, 0.7)):
