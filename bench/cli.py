@@ -285,9 +285,7 @@ def suite_command(name: str, only: tuple[str, ...], folder: Path | None, **optio
 )
 @click.option(
     "--no-batching",
-    "batching",
-    flag_value=False,
-    default=True,
+    is_flag=True,
     help="Turn all batching off: each operation gets its own command, slot, messages and fsync.",
 )
 @click.option("--consistency", default="linearizable", show_default=True, help="Read consistency.")
@@ -348,7 +346,7 @@ def _suite_from_options(options: dict[str, Any]) -> Suite:
             "durability": options["durability"],
             "sync_mode": options["sync_mode"],
             "batch_max": options["batch_max"],
-            "batching": options["batching"],
+            "batching": not options["no_batching"],
             "consistency": options["consistency"],
             "options": dict(_parse_assignment("--option", text) for text in options["protocol_options"]),
         },

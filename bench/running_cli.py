@@ -28,7 +28,7 @@ _RPCS: Final = {"synod": "session", "etcd": "etcd", "gateway": "etcd"}
 
 _DEPLOYING: Final = (
     "clients",
-    *("protocols", "replicas", "topology", "durability", "sync_mode", "batch_max", "batching", "protocol_options"),
+    *("protocols", "replicas", "topology", "durability", "sync_mode", "batch_max", "no_batching", "protocol_options"),
     *("faults", "driver", "shaping", "leader", "image", "keep_data", "check_perf", "hosts", "etcd_image"),
 )
 """Options that configure a cluster which the benchmark starts."""

@@ -465,6 +465,8 @@ def _parameters(load: Load, shape: ClusterShape, workload: Workload) -> dict[str
         "replicas": shape.replicas,
         "batch_max": shape.command_operations_max,
     }
+    if not shape.batching:
+        result["batching"] = False
     result["in_flight" if load.loop == "closed" else "rate"] = load.in_flight if load.loop == "closed" else load.rate
     result |= {"keys": workload.keys, "value_bytes": workload.value.bytes, "durability": shape.durability}
     result["writes"] = round(math.fsum(share for kind, share in workload.shares.items() if kind not in _READ_KINDS), 6)
