@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from bench.report.formatting import percent_text
 from bench.report.impacts import affected_share, longest_wait_ms
 from bench.report.views import PointView, leader_mismatch, paired_ratio
 from bench.results import RunResult
@@ -21,6 +22,9 @@ TIE_SHARE: Final = 0.05
 
 SINGLE_RUN_TIE_SHARE: Final = 0.1
 """The same for one run of real processes, whose noise is unknown."""
+
+FAILED_SHARE_MAX: Final = 0.05
+"""A target is not ranked by its latency if more of its operations failed."""
 
 
 class Metric(NamedTuple):
@@ -59,7 +63,7 @@ class Standings(msgspec.Struct, frozen=True, kw_only=True):
 
 def rank_points(points: Sequence[PointView], metric: Metric) -> Standings:
     """Rank one point of each target."""
-    unranked = {point.label: reason for point in points if (reason := _disqualification(point))}
+    unranked = {point.label: reason for point in points if (reason := _disqualification(point, metric))}
     valid = [point for point in points if point.label not in unranked]
     unranked |= _unlike_the_rest(valid)
     entries = [Entry(point, mean_of(point, metric)) for point in valid if point.label not in unranked]
@@ -81,14 +85,25 @@ def mean_of(point: PointView, metric: Metric) -> float:
     return figure.mean if figure else 0.0
 
 
-def _disqualification(point: PointView) -> str:
+def _disqualification(point: PointView, metric: Metric) -> str:
     if not point.usable:
         return "no measurements"
     if point.mark == "violation":
         return "it violated consistency"
     if any(fault.error for run in point.usable for fault in run.faults):
         return "a fault failed"
-    return ""
+    return _missing_load(point) if metric == MEAN_LATENCY else ""
+
+
+def _missing_load(point: PointView) -> str:
+    """Name the load that a point's latency leaves out, if any. A latency covers only the operations that completed."""
+    for run in point.usable:
+        served = {entry.region for entry in run.latencies}
+        if starved := [region for region in run.client_shares if region not in served]:
+            return f"no operation completed in {', '.join(starved)}"
+    failed = sum(run.summary.failed + run.summary.unknown for run in point.usable)
+    share = failed / (failed + sum(run.summary.operations for run in point.usable))
+    return f"{percent_text(share)} of its operations failed" if share > FAILED_SHARE_MAX else ""
 
 
 def _conditions(point: PointView) -> dict[str, object]:

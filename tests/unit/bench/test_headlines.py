@@ -115,6 +115,21 @@ def test_a_target_on_other_terms_does_not_lead(said, fields, reason):
     assert sentence == f"b leads with 200 operations/s, against 100 (0.50×) for a. Not ranked: odd ({reason})."
 
 
+def test_a_latency_that_leaves_out_part_of_the_load_does_not_lead(said):
+    shares = {"near": 0.5, "far": 0.5}
+    runs = [
+        run_result("x", "sound", mean_ms=50.0, regions={"near": 10.0, "far": 90.0}, client_shares=shares),
+        run_result("x", "starving", mean_ms=10.0, regions={"near": 10.0}, client_shares=shares),
+        run_result("x", "rejecting", mean_ms=20.0, regions={"near": 10.0, "far": 30.0}, client_shares=shares),
+    ]
+    runs[0].summary.failed = 1
+    runs[2].summary.failed = runs[2].summary.operations
+    assert said(runs) == (
+        "sound had a mean latency of 50 ms. "
+        "Not ranked: starving (no operation completed in far); rejecting (50% of its operations failed)."
+    )
+
+
 def test_the_load_generator_decides_no_lead(said):
     runs = rates(a=[100], b=[200])
     runs[1].harness_limited = True
