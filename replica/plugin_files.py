@@ -63,7 +63,9 @@ def neighbours_of(path: str | Path) -> list[Path]:
 
 def python_files(path: Path) -> list[Path]:
     """Return the Python files under a directory, or else the file itself."""
-    return sorted(path.rglob("*.py")) if path.is_dir() else [path]
+    if not path.is_dir():
+        return [path]
+    return sorted(file for file in path.rglob("*.py") if file.is_file())  # an editor's lock file is a dangling link
 
 
 def imported_names(path: Path) -> Iterator[str]:

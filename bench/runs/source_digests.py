@@ -27,7 +27,7 @@ _OWN_PACKAGES: Final = frozenset({"synod", "replica", "bench", "deploy"})
 # Reports, commands and the like are left out: editing them does not change a result.
 _EVERY_RUN: Final = ("replica/consensus", "replica/driver", "replica/kv", "bench/load", "bench/workloads")
 _SIMULATED: Final = ("replica/simulation/environment", "bench/simulated")
-_REAL: Final = tuple(f"replica/{name}" for name in ("client", "node", "peering", "rpc", "storage", "transport"))
+_REAL: Final = tuple(f"replica/{name}" for name in ("client", "node", "peering", "rpc", "storage", "transport", "wire"))
 _GATEWAY: Final = ("replica/gateways",)
 _METADATA: Final = ("replica/metadata", "replica/console")
 
@@ -103,7 +103,7 @@ def _digest_files(locations: Iterable[Path]) -> str:
     checksums = []
     for location in locations:
         for file in python_files(location):
-            if file.is_file():  # an editor's lock file is a dangling link
+            if file.is_file():
                 status = file.stat()
                 checksums.append(_checksum(file, (status.st_ino, status.st_size, status.st_ctime_ns)))
     return digest(checksums)

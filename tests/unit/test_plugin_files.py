@@ -82,6 +82,12 @@ def test_containers_get_the_neighbours_beside_the_file(tmp_path):
     ]
 
 
+def test_an_editors_lock_file_is_no_module(tmp_path):
+    write(tmp_path, {"mine.py": "import my_parts", "my_parts/__init__.py": ""})
+    (tmp_path / "my_parts/.#__init__.py").symlink_to("user@host.1")
+    assert neighbours_of(tmp_path / "mine.py") == [tmp_path / "my_parts"]
+
+
 def test_what_is_missing_is_named(tmp_path):
     with pytest.raises(ConfigurationError, match="could not be read"):
         find_protocol(f"{tmp_path}/mine.py:PROTOCOL")

@@ -92,6 +92,14 @@ def test_an_edited_built_in_protocol_is_noticed_if_the_stored_run_has_that_diges
     assert invoke(RUN + "out").exit_code == 0
 
 
+def test_the_digest_of_real_replicas_covers_the_wire_format(monkeypatch, tmp_path):
+    monkeypatch.setattr(source_digests, "_ROOT", tmp_path)
+    before = source_digests.synod_digest(simulated=False, gateway=False, metadata=False)
+    (tmp_path / "replica/wire").mkdir(parents=True)
+    (tmp_path / "replica/wire/typed.py").write_text("1")
+    assert source_digests.synod_digest(simulated=False, gateway=False, metadata=False) != before
+
+
 @pytest.mark.usefixtures("stored")
 def test_a_refusal_to_resume_names_the_option_that_differs():
     assert "load.seconds was 1.0, not 2.0" in invoke(RUN + "out --seconds 2").output
