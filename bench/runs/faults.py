@@ -95,6 +95,7 @@ class Timeline:
         self._members = cluster
         self._cluster = cast("Cluster", cluster)  # for the other faults, which a target without a `Cluster` refuses
         self._clock = clock
+        self._pending = list(faults)
         self._order = itertools.count()
         self._due: list[tuple[float, int, Callable[[], None]]] = []
         for fault in faults:
@@ -112,10 +113,18 @@ class Timeline:
     async def stop(self) -> None:
         """Cancel pending faults, heal the active ones, and wait until restarted replicas are ready."""
         if self._task is not None:
+            ended_s = self._now()
             self._task.cancel()
             with contextlib.suppress(asyncio.CancelledError):
                 await self._task
             self._task = None
+            # A slow restart or reconfiguration holds up the faults after it. The run must not pass for one with them.
+            error = "an earlier fault or its healing was still in progress when the run ended"
+            self._events += [
+                FaultEvent(at_s=fault.at_s, kind=fault.kind, detail=fault.text(), error=error)
+                for fault in self._pending
+                if fault.at_s < ended_s
+            ]
         self._due.clear()
         await run_to_completion(lambda: self._heal_all(wait=True))
 
@@ -145,6 +154,7 @@ class Timeline:
     # ----- below here: on a worker thread
 
     def _inject(self, fault: Fault) -> None:
+        self._pending.remove(fault)
         event = FaultEvent(at_s=self._now(), kind=fault.kind, detail=fault.text())
         self._events.append(event)
         if fault.kind == "heal":

@@ -215,6 +215,15 @@ async def test_active_faults_are_healed_at_the_end(injected):
     assert all(event.until_s is not None for event in timeline.events())
 
 
+async def test_a_fault_that_was_due_but_not_reached_is_recorded_as_failed(injected):
+    timeline = make_timeline(["1s kill 1", "1000s kill 2"], FakeCluster())  # type: ignore[arg-type]
+    await timeline.start(time.monotonic() - 10)
+    await timeline.stop()
+    [event] = timeline.events()
+    assert (event.at_s, event.detail) == (1, "kill 1")
+    assert "still in progress when the run ended" in event.error
+
+
 async def test_healing_one_fault_leaves_the_others(injected):
     cluster = FakeCluster()
     timeline = make_timeline(["0s slow 1 10ms", "0s slow-disk 1 5ms for 0.02s"], cluster)  # type: ignore[arg-type]
