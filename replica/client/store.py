@@ -124,6 +124,7 @@ class AsyncStore:
         """Reads of earlier revisions are linearizable, so that the store sees its own compactions."""
         self._main: Connection | None = None
         self._stale: Connection | None = None
+        self._renewals: Connection | None = None
         self._router: ReadRouter | None = None
         self._watches: WatchConnection | None = None
         self._queue_watches: WatchConnection | None = None
@@ -735,7 +736,7 @@ class AsyncStore:
         if self._loop is not asyncio.get_running_loop():
             self._unbind()
             return
-        connections = [each for each in (self._main, self._stale) if each is not None]
+        connections = [each for each in (self._main, self._stale, self._renewals) if each is not None]
         router, watch_connections, port = self._router, (self._watches, self._queue_watches), self._port
         self._unbind()
         if router is not None:
@@ -799,6 +800,14 @@ class AsyncStore:
         if self._main is None or self._submit == self._not_bound:
             raise Closed("the store is closed")
         return self._main
+
+    def _connection_for_renewals(self) -> Connection | None:
+        """Return a second connection for writes if the first is busy with a transfer. Raises `Closed`."""
+        if not self._connection().is_transferring:
+            return None
+        if self._renewals is None:
+            self._renewals = self._connect(follow_leader=True)
+        return self._renewals
 
     def _connect(self, *, follow_leader: bool) -> Connection:
         assert self._port is not None
@@ -867,13 +876,13 @@ class AsyncStore:
 
     def _unbind(self) -> None:
         self._loop = self._port = self._main = self._stale = self._router = self._removals = None
-        self._watches = self._queue_watches = None
+        self._watches = self._queue_watches = self._renewals = None
 
     def begin_anew(self) -> None:
         """Drop the session and connections without closing them. Called automatically in a forked child."""
         self._submit = self._not_bound
         GUARD.retain((self._loop, self._port, self._main, self._stale, self._router, self._removals))
-        GUARD.retain((self._watches, self._queue_watches))
+        GUARD.retain((self._watches, self._queue_watches, self._renewals))
         self._unbind()
         self._random = random.Random()
 

@@ -45,6 +45,9 @@ SWEEP_S: Final = 0.05
 GOODBYE_TIMEOUT_S: Final = 1.0
 """Time for a replica to end the stream after a goodbye."""
 
+TRANSFER_IDLE_S: Final = 1.0
+"""A stream whose data has not moved for this long is not transferring."""
+
 MEASURE_TIMEOUT_S: Final = 1.0
 """Timeout of a round-trip measurement; a slower replica is not considered."""
 
@@ -206,6 +209,11 @@ class Connection:
     def closing(self) -> bool:
         """True once `close` has stopped waiting for pending operations."""
         return self._closing
+
+    @property
+    def is_transferring(self) -> bool:
+        """True if results of reads, or parts of a large frame, have just crossed the stream."""
+        return self._loop.time() - max(self.engine.read_at, self.engine.writes.transfer_at) < TRANSFER_IDLE_S
 
     @property
     def reachable_endpoints(self) -> Sequence[str]:

@@ -141,6 +141,8 @@ class SessionEngine(Generic[T]):
         self._leaving = False
         self.answers = 0
         """Number of responses received so far."""
+        self.read_at = -inf
+        """When the results of a read last arrived, even of one that had timed out."""
         self._tried_nearby: set[str] = set()
 
     # ------------------------------------------------------------------------------------------------- operations
@@ -301,6 +303,7 @@ class SessionEngine(Generic[T]):
         if unknown:
             self.session_lost(unknown)
         for answer in frame.read_results:
+            self.read_at = now
             if answer.id in self.reads.batches:
                 self.answers += 1
                 self._overload_pauses = 0

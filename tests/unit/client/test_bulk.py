@@ -9,7 +9,8 @@ import pytest
 from replica.client import Closed, InvalidArgument, MaybeCommitted, PermissionDenied, SynodError, Unavailable, connect
 from replica.client.session.frames import QUEUE_OPERATIONS_MAX
 from replica.kv.operations import SESSION_WINDOW, GrantLease
-from replica.wire.typed import ClientFrame, Code, Rejection, ServerFrame
+from replica.wire.typed import ClientFrame, Code, ReadResult, Rejection, ServerFrame
+from tests.support.nodes import eventually
 from tests.unit.client.conftest import connected
 
 ITEMS = {f"key/{number:05}": "v" for number in range(5 * SESSION_WINDOW)}
@@ -155,3 +156,20 @@ async def test_a_renewal_overtakes_puts_but_not_the_grant_of_its_lease(store):
     early, late = await asyncio.gather(store.renew_lease(1), store.renew_lease(2))
     await asyncio.gather(grant, *puts)
     assert (early.revision, late.revision) == (0, 30)
+
+
+async def test_a_lease_is_renewed_on_a_second_connection_while_results_of_reads_fill_the_first(cluster):
+    replica = cluster.replicas[0]
+    async with connected(cluster, stall_s=3600.0) as store:
+        lease = await store.lease(6)
+        busy, granted_until = replica.streams[-1], lease._expires_at
+        busy.serve = lambda _frame: None  # its responses wait behind those below
+
+        def is_decided():
+            busy.put(ServerFrame(read_results=[ReadResult(id=1 << 30)]))
+            return lease._expires_at > granted_until or not lease.held
+
+        await eventually(is_decided, "the lease is renewed or lost")
+        assert lease._expires_at > granted_until
+        del busy.serve
+    assert [stream.ended for stream in replica.streams] == [True, True]
