@@ -124,6 +124,14 @@ class ForwardedStream:
         if self.call.unsent:
             self._client.pause()
 
+    def report_arrival(self) -> None:
+        """Send the client a keep-alive while its frame arrives, of which the leader sees nothing until it is whole.
+
+        If the leader is silent, the client's send window fills, and the keep-alives end with its upload.
+        """
+        if self._welcomed and self._peers.reaches(self._leader) and not (self._client.unsent or self._client.done):
+            self._client.push(wire.ServerFrame().SerializeToString())
+
     # Callbacks of the call to the leader
 
     def message(self, data: bytes, /) -> None:

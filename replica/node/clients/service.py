@@ -114,7 +114,9 @@ class _StreamHandler:
         Not while an earlier write is unanswered: if this replica cannot commit, its client must notice the silence.
         """
         stream = self._stream
-        if stream.handshake_done and not stream.in_flight_operations:
+        if self._upstream is not None:
+            self._upstream.report_arrival()
+        elif stream.handshake_done and not stream.in_flight_operations:
             stream.put_progress()
             stream.wake()
 

@@ -4,12 +4,15 @@ import asyncio
 
 import pytest
 
+from replica.client import connect_async
+from replica.client.session.writes import WriteTracker
 from replica.client.transport.grpc import GrpcPort
 from replica.client.transport.interface import PortOptions
 from replica.kv.batches import encode_operations
 from replica.kv.operations import Get, Put
 from replica.rpc import arrival
 from replica.wire.typed import WIRE_VERSION, ClientFrame, Hello, Read, Run
+from tests.integration.node.test_stream_forwarding import behind_nat, follower_address
 from tests.support.nodes import nodes
 
 PUT = encode_operations([Put(b"key", bytes(2 << 20))])
@@ -58,3 +61,18 @@ async def test_a_replica_that_cannot_commit_stays_silent_while_further_frames_ar
     monkeypatch.setattr(node.engine.sessions.writes, "_submit", lambda _stream, _commands: None)
     assert await count_keep_alives(stream, upload(1, ping=True))
     assert not await count_keep_alives(stream, upload(2, ping=True))
+
+
+async def test_a_follower_that_forwards_sends_keep_alives_too(tmp_path, monkeypatch):
+    keep_alives = []
+    async with behind_nat(tmp_path) as cluster:
+        await cluster.start()
+        async with connect_async(await follower_address(cluster), timeout_s=60) as store:
+            await store.put("first", "v")
+            monkeypatch.setattr(arrival, "REPORT_INTERVAL_S", 0.0)
+            monkeypatch.setattr(WriteTracker, "keep_alive_received", lambda _self, now: keep_alives.append(now))
+            for node in cluster.running.values():  # the leader's own would come only after the slow link
+                for stream in node.engine.sessions._streams:
+                    monkeypatch.setattr(type(stream), "put_progress", lambda _self: None)
+            await store.put("key", bytes(2 << 20))
+    assert keep_alives
