@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import os
+import selectors
 import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from typing import ClassVar, Final, ParamSpec, TypeVar
+from typing import Any, ClassVar, Final, ParamSpec, TypeVar
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -42,7 +43,7 @@ class BackgroundLoop:
     _shared: ClassVar[BackgroundLoop | None] = None
 
     def __init__(self) -> None:
-        self.loop = asyncio.new_event_loop()
+        self.loop = _new_greenlet_loop() if _threads_are_greenlets() else asyncio.new_event_loop()
         self.loop.set_default_executor(_InlineAtExit(thread_name_prefix="synod-client-pool"))
         self.thread = threading.Thread(target=self._run, name="synod-client", daemon=True)
         self._users = 1
@@ -63,6 +64,11 @@ class BackgroundLoop:
             cls._shared = background
         background.thread.start()
         return background
+
+    @property
+    def is_shared(self) -> bool:
+        """True if several stores use the loop."""
+        return self._users > 1
 
     def release(self) -> None:
         """Stop the loop unless another store uses it. Its remaining tasks are then cancelled."""
@@ -87,6 +93,23 @@ class BackgroundLoop:
 def _threads_are_greenlets() -> bool:
     monkey = sys.modules.get("gevent.monkey")
     return monkey is not None and bool(monkey.is_module_patched("threading"))
+
+
+def _new_greenlet_loop() -> asyncio.AbstractEventLoop:
+    """Return a loop that does not run in a forked child.
+
+    Unlike a thread, a greenlet survives a fork. It would take the parent's responses, and call its callbacks.
+    """
+    pid = os.getpid()
+
+    class ParentSelector(selectors.DefaultSelector):  # defined here, after gevent has replaced the base class
+        def select(self, timeout: float | None = None) -> Any:
+            ready = super().select(timeout)
+            if os.getpid() != pid:
+                threading.Event().wait()  # for good: any cleanup would touch the parent's connections
+            return ready
+
+    return asyncio.SelectorEventLoop(ParentSelector())
 
 
 async def _cancel_other_tasks() -> None:

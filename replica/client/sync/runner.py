@@ -19,6 +19,7 @@ from replica.client.port import PortFactory
 from replica.client.store import AsyncStore
 from replica.client.sync.event_loop import JOIN_TIMEOUT_S, BackgroundLoop
 from replica.client.sync.interpreter_exit import ExitHook
+from replica.client.transport.background import spawn_background
 
 R = TypeVar("R")
 
@@ -84,7 +85,10 @@ class LoopThread:
             return
         if threading.current_thread() is self.thread:
             # Garbage-collected on its own thread, which cannot wait for the session to close.
-            self._release_loop()
+            if self._background.is_shared:
+                self.loop.call_soon(self._close_in_background)  # else the loop would go on renewing its leases
+            else:
+                self._release_loop()
             return
 
         async def close() -> None:
@@ -97,6 +101,10 @@ class LoopThread:
             self._background.join()
             for waiting in list(self._calls):  # on a loop that other stores keep running
                 waiting.cancel()
+
+    def _close_in_background(self) -> None:
+        closing = spawn_background(self.loop, self.store.close(), "synod-close")
+        closing.add_done_callback(lambda _task: self._release_loop())
 
     def _release_loop(self) -> None:
         self._stopping = True

@@ -60,6 +60,37 @@ asyncio.run(asyncio.sleep(0))
 print(synod.connect(sys.argv[1]).delete("count").count)
 """
 
+FORKED_GREENLETS = """
+from gevent import monkey
+monkey.patch_all()
+import os, sys, synod
+
+store, runs = synod.connect(sys.argv[1], timeout_s=60), []
+store.put("forked", "parent")
+loop = store._runner.thread.loop
+loop.call_soon_threadsafe(lambda: runs.append(os.getpid()))
+if not (child := os.fork()):
+    store.put("forked", "child")
+    os._exit(len(runs))
+print(os.waitpid(child, 0)[1], store.get("forked").value, runs == [os.getpid()])
+"""
+
+COLLECTED_GREENLETS = """
+from gevent import monkey
+monkey.patch_all()
+import gc, sys, synod
+
+gc.disable()
+store, forgotten = synod.connect(sys.argv[1]), synod.connect(sys.argv[1])
+store.get("a")
+forgotten.lock("forgotten", ttl_s=4).acquire()
+forgotten.cycle = forgotten
+del forgotten
+store._runner.thread.loop.call_soon_threadsafe(gc.collect)
+with store.lock("forgotten", timeout_s=60):
+    print("acquired")
+"""
+
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
@@ -75,6 +106,16 @@ def run(program, url):
 def test_greenlets_use_several_stores(cluster):
     pytest.importorskip("gevent")
     assert run(f"import gevent.util\n{GREENLETS}", cluster) == (0, "b'4'\n1\n", "")
+
+
+def test_a_forked_child_does_not_run_the_greenlet_of_its_parents_store(cluster):
+    pytest.importorskip("gevent")
+    assert run(FORKED_GREENLETS, cluster)[:2] == (0, "0 b'child' True\n")
+
+
+def test_a_store_that_is_collected_on_the_shared_loop_stops_renewing(cluster):
+    pytest.importorskip("gevent")
+    assert run(COLLECTED_GREENLETS, cluster) == (0, "acquired\n", "")
 
 
 @pytest.mark.parametrize("kind", ["cluster", "file"])
