@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from replica.client.coordination.leases import LeaseStore, ttl_to_ms
 from replica.client.errors import LeaseUnknown, NotCommitted, SynodError
+from replica.client.options import Consistency
 from replica.kv.operations import GrantLease, LeaseDescribed, Put, Range, RevokeLease, Transaction, Written
 
 EXPIRY_LEASES: Final = range(0x5454 << 48, 0x5455 << 48)
@@ -24,7 +25,7 @@ EXPIRY_LEASES: Final = range(0x5454 << 48, 0x5455 << 48)
 class ExpiryStore(LeaseStore, Protocol):
     """The store methods that an expiring put needs."""
 
-    async def describe_lease(self, lease: int, /) -> LeaseDescribed:
+    async def describe_lease(self, lease: int, /, *, consistency: Consistency) -> LeaseDescribed:
         """Return a lease's TTL and the number of its keys."""
 
 
@@ -63,7 +64,8 @@ def _revoke_later(store: ExpiryStore, lease: int) -> None:
     """Revoke a lease in the background, unless other keys were attached to it. If that fails, it expires."""
 
     async def revoke_if_empty() -> None:
-        if not (await store.describe_lease(lease)).count:
+        # Whatever the store's default: a lagging replica would still count the key that was just replaced.
+        if not (await store.describe_lease(lease, consistency="linearizable")).count:
             await store.execute(RevokeLease(lease))
 
     with suppress(SynodError):

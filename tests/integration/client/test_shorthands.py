@@ -57,6 +57,15 @@ def test_a_refreshed_key_and_a_refused_put_leave_no_lease_behind(store):
     wait_until(lambda: [each.lease for each in store.leases()] == [store.get("heartbeat").lease], "one is left")
 
 
+async def test_a_replaced_lease_is_revoked_although_stale_reads_lag(monkeypatch):
+    async with synod.connect_async("memory:", consistency="stale") as store:
+        monkeypatch.setattr(store, "_stale_reader", None)  # it must not be asked
+        for number in range(2):
+            await store.put("heartbeat", str(number), ttl_s=3600)
+        await store._cleanup().close(60)
+        assert len(await store.leases(consistency="linearizable")) == 1
+
+
 async def test_a_put_revokes_no_lease_that_is_in_other_use(tmp_path):
     async with synod.connect_async(f"file:{tmp_path}") as store:
         own = await store.lease(3600, keep_alive=False)
