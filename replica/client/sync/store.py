@@ -11,7 +11,7 @@ from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack
 
 from replica.client.arguments import as_callable, as_optional_timeout, as_pairs
 from replica.client.coordination.locks import ELECTIONS, LOCKS, TTL_S, queue_prefix
-from replica.client.errors import Conflict, InvalidArgument, LeaseLost
+from replica.client.errors import Closed, Conflict, InvalidArgument, LeaseLost, with_outcomes
 from replica.client.options import Consistency, OptionFields, Options, make_options
 from replica.client.port import PortFactory, open_port
 from replica.client.ranges import Text
@@ -68,7 +68,12 @@ class Store:
         self, items: Iterable[tuple[Text, Text]] | Mapping[Any, Text], *, timeout_s: float | None = None
     ) -> list[Written]:
         pairs = as_pairs(items, "items")  # on the caller's thread, so that a generator may use the store
-        return self._runner.call(lambda store: store._put_pairs(pairs, timeout_s))
+        try:
+            return self._runner.call(lambda store: store._put_pairs(pairs, timeout_s))
+        except Closed as error:
+            if not (error.written or error.not_written or error.unknown):  # it was closed before the puts began
+                with_outcomes(error, [], [key for key, _ in pairs], [])
+            raise
 
     put_many.__doc__ = AsyncStore.put_many.__doc__
 

@@ -44,6 +44,14 @@ def test_more_items_than_the_queue_holds_are_written_in_order():
     assert [each.revision for each in results] == list(range(1, count + 1))
 
 
+def test_a_closed_blocking_store_lists_every_item_as_not_written():
+    store = connect("memory:")
+    store.close()
+    with pytest.raises(Closed) as caught:
+        store.put_many({"a": "1", "b": "2"})
+    assert caught.value.not_written == ["a", "b"]
+
+
 async def test_no_items_need_no_replica(store):
     assert await store.put_many({}) == []
     assert not store.port.attempts
