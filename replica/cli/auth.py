@@ -76,7 +76,13 @@ _prefix = click.option("--prefix", is_flag=True, help="All keys that begin with 
 # ---------------------------------------------------------------------------------------------------------------- users
 
 
-@click.group(cls=SummaryGroup)
+@click.group(
+    cls=SummaryGroup,
+    sections={
+        "Users": ("add", "list", "passwd", "delete", "grant-role", "revoke-role"),
+        "Single sign-on": ("block", "unblock", "restore-role", "restrictions"),
+    },
+)
 def user() -> None:
     """Manage the cluster's users."""
 

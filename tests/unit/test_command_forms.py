@@ -133,4 +133,4 @@ def test_commands_find_a_run_by_its_name_unless_it_is_shared(invoke):
     with synod.connect() as store:
         old = synod.Metadata(store).by_name("synod.experiment", "old")
         store.call(lambda inner: set_experiment_deleted(synod.AsyncMetadata(inner).backend, old.id, deleted=True))
-    assert "a deleted run is also" in invoke("md prune --keep 1 twin", status=2)
+    assert "(COMPLETE, deleted, in 'old')" in invoke("md prune --keep 1 twin", status=2)

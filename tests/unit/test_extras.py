@@ -101,5 +101,5 @@ def test_the_manual_agrees_with_the_extras_of_the_image():
 
     image = names(r"ARG EXTRAS=(.+)", (PROJECT / "deploy/Dockerfile").read_text())
     assert names(r"image has ([^.]+)", (DOCS / "reference/extras.md").read_text()) == image
-    assert names(r"\.\[(.+?)\]", shell_blocks("how-to/cluster.md", "The image")[0]) == image
+    assert names(r"\.\[(.+?)\]", shell_blocks("how-to/docker.md", "The image")[0]) == image
     assert names(r"\.\[(.+?)\]", shell_blocks("how-to/cluster.md", "Under systemd")[0]) >= image - {"load"}

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from replica.client import KeyValue
-from replica.metadata.attempts.forks import resolve_fork
+from replica.metadata.attempts.forks import link_to_source
 from replica.metadata.backend import Backend
 from replica.metadata.errors import NotFound
 from replica.metadata.lifecycle.experiments import ensure_experiment, experiments_of
@@ -44,7 +44,7 @@ async def create_run(
         await backend.types.define_built_in(name)
     experiments = {each: await backend.db.serial() for each in begin.contexts if isinstance(each, str)}
     serial = await backend.db.serial()
-    link, source = ({}, None) if begin.fork is None else await resolve_fork(backend, begin.fork)
+    link, source = ({}, None) if begin.fork is None else await link_to_source(backend, begin.fork)
 
     async def build(txn: TransactionBuilder) -> Execution:
         typedef = await backend.types.type_in(txn, "execution", begin.type)

@@ -44,7 +44,7 @@ def link_tags(source: Execution, step: int, attempt: str) -> dict[str, str | Non
     return {SOURCE_TAG: source.mlflow_id, STEP_TAG: str(step), ATTEMPT_TAG: f"{source.create_time_ms}/{attempt}"}
 
 
-async def resolve_fork(backend: Backend, fork: Fork) -> tuple[dict[str, str | None], Execution | None]:
+async def link_to_source(backend: Backend, fork: Fork) -> tuple[dict[str, str | None], Execution | None]:
     """Return the tags of a new fork, and its source. Raises `NotFound` for a missing source that is required."""
     (uploaded,), revision = await backend.db.snapshot([backend.keys.spool(fork.spool)])
     source = await _find_source(backend, fork.source if uploaded is None else int(uploaded.value), revision)

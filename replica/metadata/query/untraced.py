@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
+from replica.asset_names import split_name
 from replica.metadata.backend import Backend
 from replica.metadata.model import (
     DATASET_REFERENCE_TYPE,
@@ -25,7 +26,7 @@ async def describe_unversioned_uses(
     references = [each for each in types if each.name == DATASET_REFERENCE_TYPE]
     if not references or not is_data_version(version) or not version.name:
         return []
-    asset = version.name.rpartition("@")[0]
+    asset = split_name(version.name).asset
     if not await backend.reader.ids_by_name(references, [asset, f"{asset}@latest"], revision):
         return []
     return [f"runs of MLflow's client logged the data set {asset} without saying which version"]

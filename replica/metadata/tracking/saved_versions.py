@@ -4,7 +4,7 @@ A version starts with a copy of the process's last values. In a loop that saves 
 previous epoch's loss. Only the process knows which came first, the save or the value, so it records that here:
 
 - A value at exactly a version's step is that version's, unless the caller gave one. Once it has such a value, that is
-  final when the process logs at another step or saves again: the next fold or trial counts the same steps anew.
+  final when the process logs at another step or saves again: the next fold or trial counts the same steps again.
 - A ``keep_best`` metric that follows its save at another step is *unaligned*: a version's copy may then describe the
   version before it, and retention spares both.
 - "Validate 0, save 1, validate 1" may be a loop that saves at ``epoch + 1``, or a check before a loop that saves first.

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from replica.console import history_curves
-from replica.metadata.attempts.forks import resolve_fork
+from replica.metadata.attempts.forks import link_to_source
 from replica.metadata.lifecycle.records import Fork
 from replica.metadata.metrics import columns, envelopes
 
@@ -24,7 +24,8 @@ async def log(md, run, steps, rng):
 
 async def fork_of(md, source, step):
     async with md.execution("synod.run") as fork:
-        await md.tag(fork.id, await resolve_fork(md.backend, Fork(source=source.id, step=step)))
+        tags, _ = await link_to_source(md.backend, Fork(source=source.id, step=step))
+        await md.tag(fork.id, tags)
     return fork
 
 
