@@ -58,7 +58,7 @@ ALLOWED = {
 
 EXEMPT = {
     "replica.consensus": {
-        "registry.py": {"importlib", "importlib.util", "replica.plugins"},
+        "registry.py": {"importlib", "importlib.util", "replica.plugin_files", "replica.plugins"},
         "planting.py": {"importlib"},
     }
 }
@@ -141,6 +141,7 @@ def test_the_metadata_store_is_written_against_the_client_alone():
         with_files |= {"stored_files.py", "file_check.py", "relocation.py", "file_storage.py", "deleter.py"}
         with_files |= {"traces.py", "artifact_root.py", "file_copies.py", "manifests.py", "file_tree.py"}
         with_files |= {"tree_downloads.py", "logs.py", "pinned_files.py", "pinned_copies.py", "version_copier.py"}
+        with_files |= {"copy_jobs.py", "protected_aliases.py"}
         door = (
             ("replica.datasets.content",) if path.name in with_files or path.parent.name in {"backup", "traces"} else ()
         )

@@ -103,7 +103,8 @@ class ChangeReader:
         await self._db.open()
         first, last = self._keys.objects, prefix_end(self._keys.objects)
         if type is not None:
-            typedef, _ = await self._types.type_now(type, kind)
+            typedef, current = await self._types.type_now(type, kind)
+            revision = revision or current + 1  # saves the watch its own read
             first, last = self._keys.objects_of(typedef.number)
         watch = self._db.store.watch(first=first, last=last, revision=revision, deletes=False, previous=True)
         await watch.begin()
