@@ -28,6 +28,8 @@ DOMINANCE: Final = 2
 
 RARE_MAX: Final = 3
 """A value in more cells, or a word in more values, is no typo."""
+COINCIDENCES_MIN: Final = 3
+"""So many frequent words must resemble each other for their share to mean something."""
 
 _DIGIT: Final = re.compile(r"\d")
 _LETTER: Final = re.compile(r"[^\W\d_]")
@@ -57,13 +59,17 @@ class Vocabulary:
                 for key in _deletions(text):
                     self._by_deletion.setdefault(key, []).append(text)
 
+    def neighbours(self, text: str) -> set[str]:
+        """Return the recurring texts that are one edit away."""
+        near = {each for key in _deletions(text) for each in self._by_deletion.get(key, ())}
+        return {each for each in near if OSA.distance(text, each, score_cutoff=1) == 1}
+
     def lookalike(self, text: str) -> Lookalike | None:
         """Return the most frequent text within one edit, if it outnumbers ``text``."""
         if not self._by_deletion or len(text) > LENGTH_MAX + 1:
             return None
         own = max(self._counts[text], 1)
-        near = {each for key in _deletions(text) for each in self._by_deletion.get(key, ())}
-        ranked = sorted((-self._counts[each], each) for each in near if OSA.distance(text, each, score_cutoff=1) == 1)
+        ranked = sorted((-self._counts[each], each) for each in self.neighbours(text))
         if not ranked or -ranked[0][0] < DOMINANCE * own:
             return None
         count, right = -ranked[0][0], ranked[0][1]
@@ -111,6 +117,25 @@ def word_lookalikes(column: Column) -> dict[int, Lookalike]:
             rivals = {each.right for each in candidates if not each.is_variant} - {best.right}
             found[code] = best._replace(is_certain=best.is_certain and not rivals)
     return found
+
+
+def resemble_by_chance(column: Column) -> bool:
+    """Return True if a column's rare words resemble a frequent word no more often than its frequent words do.
+
+    Frequent words are rarely typos, so they show how many lookalikes chance alone gives, as among the names of towns.
+    """
+    words = (word for value in column.values if len(value) <= CHARACTERS_MAX for word in value.split())
+    counts = Counter(word for word in words if LENGTH_MIN < len(word) <= LENGTH_MAX and _LETTER.search(word))
+    frequent = {word: count for word, count in counts.items() if count >= RARE_MAX}
+    vocabulary, rare = Vocabulary(frequent), counts.keys() - frequent.keys()
+
+    def count_lookalikes(among: Iterable[str]) -> int:
+        return sum(any(not _are_variants(word, each) for each in vocabulary.neighbours(word)) for word in among)
+
+    by_chance = count_lookalikes(frequent)
+    if by_chance < COINCIDENCES_MIN or not rare:
+        return False
+    return count_lookalikes(rare) / len(rare) <= by_chance / len(frequent)
 
 
 def _differ_in_digits(one: str, other: str) -> bool:

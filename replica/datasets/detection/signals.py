@@ -21,7 +21,7 @@ from scipy.special import logsumexp, softmax
 
 from replica.datasets.detection.dependencies import present_codes
 from replica.datasets.detection.labels import Labels
-from replica.datasets.detection.lookalikes import Lookalike, value_lookalikes, word_lookalikes
+from replica.datasets.detection.lookalikes import Lookalike, resemble_by_chance, value_lookalikes, word_lookalikes
 from replica.datasets.detection.predictions import Predictions
 from replica.datasets.detection.table import Bits, Column, Floats, Table
 from replica.datasets.detection.values import CHARACTERS_MAX, form, is_missing, shape
@@ -50,6 +50,7 @@ EXPLAINED_MIN: Final = 3
 
 _LETTER_RUN: Final = re.compile(r"([Aa])\1+")
 _LETTERS: Final = re.compile(r"[^\W\d_]+")
+_PREFIX: Final = re.compile(r"[A-Z][a-z]+(?=[A-Z][a-z])")
 
 
 class _Signal(NamedTuple):
@@ -97,12 +98,16 @@ class Signals:
         def cells(by_value: Sequence[Bits]) -> Floats:
             return np.array([each[column.codes] for each, (_, column) in zip(by_value, columns, strict=True)], float)
 
-        def marked(column: Column, found: dict[int, Lookalike], *, variants: bool) -> Bits:
-            return np.isin(range(len(column.values)), [c for c, each in found.items() if each.is_variant == variants])
+        # Lookalikes that chance explains are as weak a signal as variants.
+        by_chance = [resemble_by_chance(column) for _, column in columns]
 
-        values = [marked(column, self._values(k), variants=False) for k, column in columns]
-        words = [marked(column, self._words(k), variants=False) for k, column in columns]
-        variants = [marked(column, self._words(k) | self._values(k), variants=True) for k, column in columns]
+        def marked(k: int, found: dict[int, Lookalike], *, weak: bool) -> Bits:
+            codes = [code for code, each in found.items() if (each.is_variant or by_chance[k]) == weak]
+            return np.isin(range(len(self._table.columns[k].values)), codes)
+
+        values = [marked(k, self._values(k), weak=False) for k, _ in columns]
+        words = [marked(k, self._words(k), weak=False) for k, _ in columns]
+        variants = [marked(k, self._words(k) | self._values(k), weak=True) for k, _ in columns]
         return [
             _Signal(cells(values), (0.05, 0.05, 0.2, 0.7)),
             _Signal(cells(words), (0.08, 0.07, 0.45, 0.4)),
@@ -177,9 +182,15 @@ def _rare_shapes(column: Column) -> Bits:
 
 
 def _rare_cases(column: Column) -> Bits:
-    """Return which distinct values have a word whose capitals are in rare places, such as ``pAts``."""
-    word_form = cache(form)
-    words = (_LETTERS.findall(value[:CHARACTERS_MAX]) for value in column.values)
+    """Return which distinct values have a word whose capitals are in rare places, such as ``pAts``.
+
+    A prefix that several words share, as in McCook and McAllen, is a convention and does not count.
+    """
+    words = [_LETTERS.findall(value[:CHARACTERS_MAX]) for value in column.values]
+    prefixes = {word: found[0] for word in set().union(*words) if (found := _PREFIX.match(word))}
+    counts = Counter(prefixes.values())
+    stems = {word: word.removeprefix(prefix) for word, prefix in prefixes.items() if counts[prefix] > 1}
+    word_form = cache(lambda word: form(stems.get(word, word)))
     return _with_rare_feature(column, [set(map(word_form, each)) for each in words])
 
 

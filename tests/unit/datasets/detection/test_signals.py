@@ -6,7 +6,8 @@ import numpy as np
 import pytest
 
 from replica.datasets.detection import Detector, Table
-from replica.datasets.detection.lookalikes import word_lookalikes
+from replica.datasets.detection.lookalikes import resemble_by_chance, word_lookalikes
+from replica.datasets.detection.signals import _rare_cases
 
 ROWS, LABELLED = 400, 40
 STREETS = ["Fullerton", "Division", "Ashland", "Western", "Madison", "Halsted", "Kedzie", "Belmont", "Pulaski"]
@@ -59,3 +60,15 @@ def test_a_lost_space_is_a_typo_and_another_number_or_direction_is_not():
     values = [*(f"{n} N Main Street" for n in range(10)), "10 N MainStreet", "11 S Main Street", "12 N Main Streets"]
     found = word_lookalikes(Table.of({"address": values}).columns[0])
     assert {code: each.right for code, each in found.items() if not each.is_variant} == {10: "10 N Main Street"}
+
+
+def test_names_that_resemble_each_other_by_chance_are_told_from_typos():
+    towns = [*["Benton", "Denton", "Kenton", "Canton", "Clinton", "Madison"] * 3, "Renton", "Fargo", "Tulsa", "Provo"]
+    assert resemble_by_chance(Table.of({"town": [f"{town} {n}" for n, town in enumerate(towns)]}).columns[0])
+    typos = [*towns[:18], "Madsion", "Clintn", "Cantno", "Provo"]
+    assert not resemble_by_chance(Table.of({"town": [f"{town} {n}" for n, town in enumerate(typos)]}).columns[0])
+
+
+def test_a_prefix_that_names_share_is_no_rare_case():
+    column = Table.of({"town": ["McCook", "McAllen", "LakePlacid", *["Austin"] * 400]}).columns[0]
+    assert [column.values[code] for code in np.flatnonzero(_rare_cases(column))] == ["LakePlacid"]
