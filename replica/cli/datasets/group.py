@@ -69,6 +69,7 @@ _split = click.option("--split", metavar="NAME", help="The split of NAME@VERSION
 @click.argument("table", callback=_table_source)
 @click.option("--labels", type=_file, multiple=True, help="Labelled rows or cells; repeatable.")
 @other_version_option
+@click.option("--reformat", is_flag=True, help="Also take right values that look like a spreadsheet's reformatting.")
 @_constraints
 @_split
 @click.option("--html", type=_output, help="Write a page with the worst cells marked in their rows.")
@@ -95,6 +96,7 @@ def check(
     options: Any,
     labels: tuple[Path, ...],
     other_version: bool,
+    reformat: bool,
     constraints: tuple[Path, ...],
     split: str | None,
     record: bool,
@@ -129,7 +131,7 @@ def check(
         (source,) = _open_sources([table], split, options, connection, as_json=as_json, also=bool(dataset))
         protect_inputs((html, findings_path, questions_path, rows_path), (source, *labels, *constraints))
         read = read_table(source, options)
-        known = label_files.read_rounds(labels, read, other_version=other_version)
+        known = label_files.read_rounds(labels, read, other_version=other_version, reformat=reformat or None)
         if len(known) and options.empty_rows is None and isinstance(source, str):
             _check_row_numbers(read, int(known.rows.max()))
         found = detect(read, known, _read_lines(constraints), progress=report)

@@ -30,7 +30,9 @@ class Source(NamedTuple):
     key: tuple[str, ...] = ()
 
 
-def read_rounds(paths: Sequence[Path], table: Table, *, other_version: bool = False, reformat: bool = True) -> Labels:
+def read_rounds(
+    paths: Sequence[Path], table: Table, *, other_version: bool = False, reformat: bool | None = None
+) -> Labels:
     """Add up label files. Where they disagree the later one counts, with a note."""
     known = Labels.of(table, None)
     for path in paths:
@@ -115,7 +117,7 @@ def _answers_in(path: Path, table: Table, known: Labels) -> Labels:
     if not path.is_file():
         return nothing
     try:
-        labels = read_labels(path, table, other_version=True, warn=warn)
+        labels = read_labels(path, table, other_version=True, reformat=True, warn=warn)
     except (TableError, TextFileError, OSError) as error:
         _note(f"the earlier lines of {path} are not kept as labels ({error})")
         return nothing

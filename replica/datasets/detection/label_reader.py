@@ -30,6 +30,7 @@ from replica.datasets.detection.row_index import RowIndex
 from replica.datasets.detection.spreadsheets import (
     REWRITTEN,
     ColumnFormats,
+    has_lost_last_zeros,
     is_bare_number_of,
     is_date,
     is_rewrite,
@@ -71,17 +72,28 @@ class LabelReader:
         origin: The file's companion, if it has one.
         warn: Receives what was left out.
         other_version: Do not refuse a file whose row numbers contradict the table, if the companion knows its rows.
-        reformat: Whether a value that a spreadsheet may have rewritten counts as a correction.
+        reformat: Whether a value that a spreadsheet may have rewritten counts as a correction. With None it does only
+            if `repair` will recognize it by itself, so that no other can come back as a suggestion or in a later file.
+        is_workbook: Whether the file is a workbook.
     """
 
     def __init__(
-        self, table: Table, origin: Origin | None, warn: Callable[[str], None], *, other_version: bool, reformat: bool
+        self,
+        table: Table,
+        origin: Origin | None,
+        warn: Callable[[str], None],
+        *,
+        other_version: bool,
+        reformat: bool | None,
+        is_workbook: bool,
     ) -> None:
         self._table, self._origin, self._warn = table, origin, warn
-        self._other_version, self._reformat = other_version, reformat
+        self._other_version, self._reformat, self._is_workbook = other_version, reformat, is_workbook
         self._index = RowIndex(table)
         self._locator = None if origin is None else RowLocator(origin, self._index)
-        self._formats = cache(lambda name: ColumnFormats(table.columns[table.names.index(name)]))
+        self._formats = cache(
+            lambda name: ColumnFormats(table.columns[table.names.index(name)], in_workbook=is_workbook)
+        )
         self._omissions = Omissions()
 
     def labels(self, names: Sequence[str], rows: Sequence[Sequence[str]]) -> Labels:
@@ -178,7 +190,7 @@ class LabelReader:
         return right
 
     def _looks_rewritten(self, cell: _Cell, line: Mapping[str, str], right: str, *, is_suggestion: bool) -> bool:
-        if self._reformat or right == self._proposal(cell):
+        if self._is_trusted(cell, right):
             return False
         formats = self._formats(cell.column)
         # What a user types may have any spelling, unless the value beside it shows a spreadsheet at work.
@@ -210,6 +222,7 @@ class LabelReader:
         if not (recorded and self._other_version):
             self._require_fitting_numbers(names, rows, is_moved=is_moved)
         self._require_any_row([self._find(number) for number in recorded])
+        parsed = []
         for number, shown in lines:
             if self._origin is not None and number in recorded:
                 values, row = self._origin.values(number), self._find(number)
@@ -225,9 +238,16 @@ class LabelReader:
             }
             for k in sorted(shown.keys() - cells.keys()):  # the origin had no such column
                 self._omissions.add(CHANGED, number, table.names[k], shown[k])
-            yield from self._read_row(cells, shown)
+            parsed.append((cells, shown))
+        was_saved = self._is_workbook or any(
+            is_rewrite(cell.value, shown[k]) and self._formats(cell.column).is_reformatting(cell.value, shown[k])
+            for cells, shown in parsed
+            for k, cell in cells.items()
+        )
+        for cells, shown in parsed:
+            yield from self._read_row(cells, shown, was_saved=was_saved)
 
-    def _read_row(self, cells: Mapping[int, _Cell], shown: Mapping[int, str]) -> Iterator[_Label]:
+    def _read_row(self, cells: Mapping[int, _Cell], shown: Mapping[int, str], *, was_saved: bool) -> Iterator[_Label]:
         rights = {}
         for k, cell in cells.items():
             proposed = self._unedited_proposal(cell, shown[k])
@@ -242,15 +262,18 @@ class LabelReader:
             if is_foreign:
                 if is_wrong:
                     self._omissions.add(FOREIGN, cell.number, cell.column, right)
-            elif is_wrong and not self._reformat and self._is_rewritten_in_row(cell, right):
+            elif is_wrong and self._is_rewritten_in_row(cell, right, was_saved=was_saved):
                 self._omissions.add(REWRITTEN, cell.number, cell.column, right)
             elif (place := self._place(cell, right, is_wrong=is_wrong)) is not None:
                 yield *place, is_wrong, right
 
-    def _is_rewritten_in_row(self, cell: _Cell, right: str) -> bool:
-        if right == self._proposal(cell):
+    def _is_rewritten_in_row(self, cell: _Cell, right: str, *, was_saved: bool) -> bool:
+        """Respelling a value as its column does is a correction, unless the file shows a spreadsheet at work."""
+        if self._is_trusted(cell, right):
             return False
-        return is_rewrite(cell.value, right) or self._formats(cell.column).is_damaged(right)
+        if self._is_rewrite(cell.value, right) and (was_saved or has_lost_last_zeros(cell.value, right)):
+            return True
+        return self._formats(cell.column).is_damaged(right)
 
     def _is_recorded_row(self, number: int, shown: Mapping[int, str]) -> bool:
         """Return False also for a line that fits this table's row better: it has replaced the one that was written."""
@@ -281,7 +304,8 @@ class LabelReader:
         if first is None or first.row is None:
             return False
         index, row = self._index, first.row
-        edits = {k for k, cell in cells.items() if rights[k] != cell.value and not is_rewrite(cell.value, rights[k])}
+        changed = {k for k, cell in cells.items() if rights[k] != cell.value}
+        edits = {k for k in changed if not self._is_rewrite(cells[k].value, rights[k])}
         line = {k: rights[k] if k in edits else self._table.value(row, k) for k in cells}
         # Filling a gap, or replacing a misspelling by a frequent value, makes a row resemble others legitimately.
         replaced = {k for k in edits if not self._is_obvious_error(k, cells[k].value, rights[k])}
@@ -325,7 +349,16 @@ class LabelReader:
         proposed = self._proposal(cell)
         if not proposed or shown in spellings(proposed):
             return proposed or None
-        return proposed if is_rewrite(proposed, shown) else None
+        return proposed if self._is_rewrite(proposed, shown) else None
+
+    def _is_rewrite(self, value: str, shown: str) -> bool:
+        return is_rewrite(value, shown) or (self._is_workbook and is_bare_number_of(value, shown))
+
+    def _is_trusted(self, cell: _Cell, right: str) -> bool:
+        """Return True if a correction counts however it is spelt."""
+        if self._reformat or right == self._proposal(cell):
+            return True
+        return self._reformat is None and self._formats(cell.column).is_reformatting(cell.value, right)
 
     def _place(self, cell: _Cell, right: str | None, *, is_wrong: bool) -> tuple[int, int] | None:
         """Return the row and the column of a cell, if it is still there with its original value."""

@@ -70,7 +70,12 @@ def _normalized(cell: str) -> str:
 
 
 def read_labels(
-    path: str | Path, table: Table, *, other_version: bool = False, reformat: bool = True, warn: Warn | None = None
+    path: str | Path,
+    table: Table,
+    *,
+    other_version: bool = False,
+    reformat: bool | None = None,
+    warn: Warn | None = None,
 ) -> Labels:
     """Read the labels for a table from a file. Raises `TableError`, `TextFileError` and `OSError`.
 
@@ -84,7 +89,8 @@ def read_labels(
         path: The file. If ``synod data check`` wrote it, its companion identifies the rows.
         table: The table to label.
         other_version: Follow the rows by the companion, even if their numbers contradict this table.
-        reformat: If false, values that a spreadsheet may have rewritten are left out.
+        reformat: If false, values that a spreadsheet may have rewritten are left out, and if true, none is. By default,
+            those that `repair` leaves out by itself are kept.
         warn: Receives the lines that were left out, with the reasons. By default they are logged.
     """
     names, rows = read_rows(path)
@@ -113,14 +119,27 @@ def read_findings(
         raise TableError(f"{path}: {error}") from None
 
 
-def _label_reader(path: str | Path, table: Table, warn: Warn | None, **options: bool) -> LabelReader:
+def _label_reader(
+    path: str | Path, table: Table, warn: Warn | None, *, other_version: bool, reformat: bool | None
+) -> LabelReader:
     report = warn or partial(logging.getLogger("synod.datasets").warning, "%s")
-    return LabelReader(table, read_origin(Path(path)), lambda message: report(f"{path}: {message}"), **options)
+    return LabelReader(
+        table,
+        read_origin(Path(path)),
+        lambda message: report(f"{path}: {message}"),
+        other_version=other_version,
+        reformat=reformat,
+        is_workbook=_is_workbook(path),
+    )
+
+
+def _is_workbook(path: str | Path) -> bool:
+    return SUFFIXES.get(suffix_of(Path(path).name)) == "excel" and zipfile.is_zipfile(path)
 
 
 def read_rows(path: str | Path) -> tuple[list[str], list[list[str]]]:
     """Read a file's header and rows, all of equal width. Raises `TableError`, `TextFileError`, `OSError`."""
-    if SUFFIXES.get(suffix_of(Path(path).name)) == "excel" and zipfile.is_zipfile(path):
+    if _is_workbook(path):
         book = read_table(path, {"header": True, "empty_rows": "drop"})
         return list(book.names), [[book.value(row, k) for k in range(len(book.names))] for row in range(book.rows)]
     try:

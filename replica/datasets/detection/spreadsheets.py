@@ -76,8 +76,15 @@ def may_be_rewritten(value: str, shown: str) -> bool:
 
 def is_bare_number_of(value: str, shown: str) -> bool:
     """Return True if ``shown`` is what a workbook stores for a percentage or an amount of money."""
-    number = number_of(_SYMBOL.sub("", value)) / (100 if value.endswith("%") else 1)
-    return bool(_SYMBOL.search(value)) and math.isclose(number, number_of(shown))
+    if not _SYMBOL.search(value):
+        return False
+    scale = 100 if value.endswith("%") else 1
+    return any(math.isclose(each / scale, number_of(shown)) for each in _interpretations(_SYMBOL.sub("", value)))
+
+
+def has_lost_last_zeros(value: str, shown: str) -> bool:
+    """Return True for 1.10 that became 1.1, which is another section or code."""
+    return "." in shown and value != shown == value.rstrip("0")
 
 
 def is_rewrite(value: str, shown: str) -> bool:
@@ -93,7 +100,9 @@ def is_rewrite(value: str, shown: str) -> bool:
 class ColumnFormats:
     """How a column spells its values, to recognize a correction that a spreadsheet has spelt otherwise."""
 
-    def __init__(self, column: Column) -> None:
+    def __init__(self, column: Column, *, in_workbook: bool = False) -> None:
+        """``in_workbook`` means that the corrections come from a workbook, which stores values and not their text."""
+        self._in_workbook = in_workbook
         self._values = dict(zip(column.values, column.counts.tolist(), strict=True))
         self._formats = Counter[str]()
         for value, count in self._values.items():
@@ -108,12 +117,12 @@ class ColumnFormats:
 
     def is_damaged(self, right: str) -> bool:
         """Return True if a value looks like what a spreadsheet makes of one that is typed as the column spells it."""
-        if right.lower() in {"true", "false"}:
+        if right.lower() in {"true", "false"} and (self._in_workbook or right.isupper()):
             cases = {(each.isupper(), each.islower()) for each in self._values if each.lower() in {"true", "false"}}
             return bool(cases) and (right.isupper(), right.islower()) not in cases
         if _SYMBOL.search(right) and ".00" in right:
             return not any(_SYMBOL.search(each) and "." in each for each in self._formats)
-        if not math.isnan(number_of(right)) and not self._numbers and any(map(_SYMBOL.search, self._formats)):
+        if self._in_workbook and not math.isnan(number_of(right)) and self._has_units:
             return True  # a workbook stores 5% as 0.05, and $5 as 5
         if not right.isdecimal():
             return bool(_SCIENTIFIC.fullmatch(right)) and not self._formats[_format(right)]
@@ -134,6 +143,12 @@ class ColumnFormats:
     @cached_property
     def _numbers(self) -> set[float]:
         return {number for value in self._values if not math.isnan(number := number_of(value))}
+
+    @cached_property
+    def _has_units(self) -> bool:
+        """True if percentages and amounts of money outnumber bare numbers."""
+        with_unit = sum(count for form, count in self._formats.items() if _SYMBOL.search(form))
+        return with_unit > sum(count for form, count in self._formats.items() if not math.isnan(number_of(form)))
 
     @cached_property
     def _padded_width(self) -> int:

@@ -11,15 +11,17 @@ import subprocess
 from pathlib import Path
 from random import Random
 
+import msgspec
 import numpy as np
 import pytest
+import xlsxwriter
 from click.testing import CliRunner
 
 from replica.cli import main
 from replica.cli.datasets import label_files
 from replica.client import connect
-from replica.datasets.detection import Findings, Labels, TableError, read_findings, read_labels, read_table
-from replica.datasets.detection.origin import origin_path
+from replica.datasets.detection import Findings, Labels, Table, TableError, read_findings, read_labels, read_table
+from replica.datasets.detection.origin import Origin, origin_path
 from replica.datasets.repair import repair
 from replica.metadata import Metadata
 from tests.support.sweeps import sweep
@@ -304,3 +306,52 @@ def test_a_damaged_companion_is_an_error_that_says_what_to_do(cli):
     cli("check people@1.0.0 --rows rows.csv")
     origin_path(Path("rows.csv")).write_text("{")
     assert "delete it" in cli("repair people@1.0.0 --labels rows.csv", status=2)
+
+
+def test_a_rewritten_answer_does_not_return_as_a_suggestion(cli):
+    cli.publish(with_cell(PEOPLE, 40, 3, "0213x"))
+    write("answers.csv", [["row", "column", "wrong", "right"], [41, "zip", "yes", "2134"]])
+    said = cli("check people@1.0.0 --labels answers.csv --questions round2.csv --findings findings.csv")
+    cli("repair people@1.0.0 --labels round2.csv --accept findings.csv")
+    assert cli.latest()[40][3] in {"0213x", "02134"}
+    assert "(--reformat): row 41 of 'zip' ('2134')" in said
+    cli("check people@1.0.0 --labels answers.csv --questions meant.csv --reformat")
+    assert ["41", "zip", "0213x", "yes", "2134"] in read("meant.csv")
+
+
+def corrected(tmp_path, columns, lines, suffix="csv"):
+    """Return the corrections that are read from corrected rows."""
+    path = tmp_path / f"rows.{suffix}"
+    (write if suffix == "csv" else write_workbook)(path, [["row", *columns], *lines])
+    labels = read_labels(path, Table.of(columns), reformat=False)
+    return [right for _, _, wrong, right in labels.cells() if wrong]
+
+
+def write_workbook(path, lines):
+    with xlsxwriter.Workbook(path) as book:
+        sheet = book.add_worksheet()
+        for number, line in enumerate(lines):
+            sheet.write_row(number, 0, line)
+
+
+def test_a_row_may_respell_a_value_as_its_column_does_unless_a_spreadsheet_was_at_work(tmp_path):
+    columns = {"day": ["3/14/2020", "2020-01-02", "2020-01-03"], "count": ["3.0", "4", "5"], "zip": ["02134"] * 3}
+    assert corrected(tmp_path, columns, [[1, "2020-03-14", "3", "02134"]]) == ["2020-03-14", "3"]
+    assert corrected(tmp_path, columns, [[1, "2020-03-14", "3", "2134"]]) == []
+    assert corrected(tmp_path, {"section": ["1.10", "1.2", "1.3"]}, [[1, "1.1"]]) == []
+
+
+def test_only_a_workbook_turns_percentages_and_amounts_into_bare_numbers(tmp_path):
+    assert corrected(tmp_path, {"price": ["$5", "$6"]}, [[1, "5"]]) == ["5"]
+    assert corrected(tmp_path, {"open": ["No", "True"]}, [[1, "false"]]) == ["false"]
+    mixed = {"share": ["5%", "0.2", "0.3"], "price": ["$1,200", "7", "8"]}
+    assert corrected(tmp_path, mixed, [[1, 0.05, 1200]], "xlsx") == []
+    assert corrected(tmp_path, {"share": ["70", "5%", "6%"]}, [[1, 0.07]], "xlsx") == []
+
+
+def test_an_unedited_percentage_in_a_workbook_is_the_suggestion(tmp_path):
+    table = Table.of({"share": ["x5%", "0.2", "0.3"]})
+    origin = Origin.of(table, [0], {(0, "share"): "5%"}, version="t")
+    origin_path(tmp_path / "findings.csv").write_bytes(msgspec.json.encode(origin))
+    write_workbook(tmp_path / "findings.xlsx", [["row", "column", "value", "suggestion"], [1, "share", "x5%", 0.05]])
+    assert [each.suggestion for each in read_findings(tmp_path / "findings.xlsx", table)] == ["5%"]
