@@ -202,7 +202,8 @@ def test_an_older_spool_does_not_take_a_run_from_md_resume(lab, tmp_path, monkey
         run.log_artifact(b"final", "epoch-9.pt")
         assert not lab.sync(tmp_path / "node")
     lab.md.prune(run.id, 1, pattern="epoch-*.pt")
-    assert (lab.run.state, lab.values(), list(lab.md.files(run.id))) == ("COMPLETE", [0.5], ["epoch-9.pt"])
+    assert (lab.run.state, lab.values()) == ("COMPLETE", [0.5])
+    assert list(lab.md.files(run.id)) == ["epoch-1.pt", "epoch-9.pt"], "each attempt keeps its last checkpoint"
 
 
 def finish_in_mlflow(lab, status):
