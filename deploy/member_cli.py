@@ -64,6 +64,7 @@ _new_replica_options = combine_options(
         metavar="HOST:PORT",
         help="With --endpoints: the client address of the new replica, which you start (synod serve --join).",
     ),
+    click.option("--wait", is_flag=True, help="With --endpoints: wait for a new replica that does not answer yet."),
     timeout_option(READY_TIMEOUT_S, allow_zero=True),
     click.option("--option", "options", multiple=True, metavar="NAME=VALUE", help="Protocol option to change."),
     click.option("--force", is_flag=True, help="Accept timeouts that are so long that they look like milliseconds."),
@@ -85,6 +86,7 @@ def replace(
     force: bool,
     client: str,
     peer: str,
+    wait: bool,
     timeout_s: float,
 ) -> None:
     """Replace replica OLD with a new replica, without downtime.
@@ -93,7 +95,7 @@ def replace(
     """
     chosen = dict(map(parse_option, options))
     if target.endpoints:
-        request = _request(target, client, peer, new, chosen, timeout_s=timeout_s)
+        request = _request(target, client, peer, new, chosen, wait_s=timeout_s if wait else 0.0)
         request.force = force
         request.remove = old
         endpoints = _change(target.members(), request, timeout_s)
@@ -126,7 +128,7 @@ def prepare(target: ClusterTarget, *, config_path: str | None) -> None:
     lost, replica = prepare_replacement(config, target.members(), target.credentials())
     addresses = ["--client", lost.client_address, "--peer", lost.peer_address]
     click.echo(printable(f"formatted {config.data} for replica {replica}; start it, and then run"))
-    click.echo(printable(shlex.join(["synod", "member", "replace", str(lost.replica), *addresses])))
+    click.echo(printable(shlex.join(["synod", "member", "replace", str(lost.replica), "--wait", *addresses])))
 
 
 @member.command()
@@ -146,12 +148,13 @@ def add(
     force: bool,
     client: str,
     peer: str,
+    wait: bool,
     timeout_s: float,
 ) -> None:
     """Add a replica without downtime, and wait until it votes and is ready."""
     chosen = dict(map(parse_option, options))
     if target.endpoints:
-        request = _request(target, client, peer, new, chosen, timeout_s=timeout_s)
+        request = _request(target, client, peer, new, chosen, wait_s=timeout_s if wait else 0.0)
         request.force = force
         request.region, request.zone = region, zone
         endpoints = _change(target.members(), request, timeout_s)
@@ -329,13 +332,13 @@ def _request(
     new: int | None,
     options: dict[str, int | float | str | bool],
     *,
-    timeout_s: float,
+    wait_s: float,
 ) -> admin_pb2.ReplaceMemberRequest:
     """Return the request that adds the replica running at ``client``."""
     if not client or not peer:
         raise click.UsageError("--endpoints needs --client and --peer: the addresses of the new replica")
     present = target.members().current()
-    newcomer = _await_newcomer(target, client, peer, new, timeout_s)
+    newcomer = _await_newcomer(target, client, peer, new, wait_s)
     if newcomer.cluster != present.cluster:
         raise click.ClickException(
             f"the replica at {client} belongs to cluster {newcomer.cluster!r}, not {present.cluster!r}: if it is new, "
@@ -353,10 +356,13 @@ def _request(
 
 
 def _await_newcomer(
-    target: ClusterTarget, client: str, peer: str, new: int | None, timeout_s: float
+    target: ClusterTarget, client: str, peer: str, new: int | None, wait_s: float
 ) -> admin_pb2.StatusReply:
-    """Return the status of the new replica, which may still be starting."""
-    deadline = time.monotonic() + timeout_s
+    """Return the status of the new replica, which may still be starting.
+
+    Waiting is opt-in, because a script may start the replica only after the failure has given it the command.
+    """
+    deadline = time.monotonic() + wait_s
     command = ""
     while True:
         try:
@@ -368,7 +374,7 @@ def _await_newcomer(
             if not error.unreachable or time.monotonic() >= deadline:
                 raise click.ClickException(f"{error}; start it first, {command}") from None
             if first:
-                waiting = f"Waiting up to {timeout_s:g} s for the replica at {client}."
+                waiting = f"Waiting up to {wait_s:g} s for the replica at {client}."
                 click.echo(printable(f"{waiting} If you have not started it, do so {command}"), err=True)
         time.sleep(NEWCOMER_POLL_S)
 

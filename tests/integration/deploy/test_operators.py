@@ -98,7 +98,7 @@ def test_a_member_is_replaced_through_its_own_address(manual: ManualCluster, mon
 
     monkeypatch.setattr(admin, "replace_member", replace_and_wait)
     arguments = ("member", "replace", "3", "--endpoints", leaving, "--client", client, "--peer", peer)
-    replaced = synod(*arguments)  # the new replica is still starting
+    replaced = synod(*arguments, "--wait")  # the new replica is still starting
     assert replaced.exit_code == 0, replaced.output
     del manual.at[3]
     assert replaced.output.splitlines()[-1] == f"endpoints: {manual.endpoints}"
@@ -114,8 +114,9 @@ def test_members_are_changed_by_the_addresses_of_the_replicas(manual: ManualClus
 
     peer, client = free_addresses(2)
     newcomer = ("--client", client, "--peer", peer)
-    early = synod("member", "add", "--endpoints", first, *newcomer, "--timeout", "0")
+    early = synod("member", "add", "--endpoints", first, *newcomer)
     assert early.exit_code == 1
+    assert "Waiting" not in early.output
     assert "start it first" in early.output
     assert "serve --join --cluster by-hand --replica 4" in early.output
     manual.at[4] = peer, client
