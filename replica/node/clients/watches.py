@@ -451,7 +451,9 @@ class Watches:
             self._live_revision = history.revision
             self._promote()
         together: dict[tuple[WatchGroup, WatchCursor], list[Watch]] = {}
-        ready = (watch for watch in self._behind if watch.stream.watch_bytes < LOW_WATERMARK_BYTES)
+        # Beyond the total limit a stream still gets a page when its queue is empty, so stalled streams starve no other.
+        watermark = LOW_WATERMARK_BYTES if self._unsent < self._limits.watch_bytes_max else 1
+        ready = (watch for watch in self._behind if watch.stream.watch_bytes < watermark)
         for watch in islice(ready, WATCHES_PER_SLICE):
             together.setdefault((watch.group, watch.cursor), []).append(watch)
         began = perf_counter()

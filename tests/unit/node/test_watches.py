@@ -291,6 +291,21 @@ async def test_catch_up_is_subject_to_backpressure(fixture, monkeypatch):
     assert [revision for revision, _ in stream.events(1)] == list(range(1, 1001))
 
 
+async def test_beyond_the_total_limit_a_stalled_stream_queues_one_page_and_starves_no_other(monkeypatch):
+    monkeypatch.setattr(replica.node.clients.watches, "PAGE_WRITES_MAX", 1)
+    fixture = WatchFixture(watch_bytes_max=5000)
+    fixture.do(*[Put(b"%02d" % n, bytes(1000)) for n in range(30)])
+    reading, *stalled = [Stream(fixture) for _ in range(11)]
+    for stream in stalled:
+        stream.watch(1, revision=1)
+        await run_callbacks()
+    assert fixture.watches.unsent_bytes < 5000 + len(stalled) * 1500
+    reading.watch(1, revision=1)
+    for stream in (reading, *stalled):
+        await stream.take()
+        assert [revision for revision, _ in stream.events(1)] == list(range(1, 31))
+
+
 async def test_a_revision_too_large_for_one_message_is_split():
     fixture = WatchFixture(frame_bytes_max=4096)
     fixture.puts(*[b"%04d" % n for n in range(200)])
