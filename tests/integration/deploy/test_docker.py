@@ -11,14 +11,16 @@ import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
+import grpc
 import pytest
 import yaml
 
 from deploy.image import build_image
 from replica.client import connect
+from replica.wire.etcd import rpc_pb2 as pb
 from tests.support.compose import TIMEOUT_S, Project, compose_program, copy_checkout, removing
 from tests.support.containers import BASE, PROJECT, PYTHON, engine, image_skip_reason
 from tests.support.docs import DOCS, shell_blocks
@@ -178,8 +180,21 @@ def test_clients_work_from_the_host_and_a_container_while_each_replica_fails(sto
                     wait_for_members(on_host, project.endpoints)
 
 
+@contextmanager
+def stalled_watch(endpoint, number):
+    """Hold a watch of the large values that is not read. Each number has its own interval, so no pages are shared."""
+    options = [("grpc.http2.bdp_probe", 0), ("grpc.use_local_subchannel_pool", 1), ("grpc.enable_http_proxy", 0)]
+    create = pb.WatchCreateRequest(key=b"large/", range_end=b"m%d" % number, start_revision=1)
+    with grpc.insecure_channel(endpoint, options) as channel:
+        watch = channel.stream_stream("/etcdserverpb.Watch/Watch", pb.WatchRequest.SerializeToString)
+        responses = watch(iter([pb.WatchRequest(create_request=create)]))
+        assert pb.WatchResponse.FromString(next(responses)).created
+        yield
+
+
 def test_large_ranges_watches_and_backups_kill_no_replica_within_256_mb(store_image, tmp_path):
-    with running(store_image, tmp_path, replicas={"mem_limit": "256m", "memswap_limit": "256m"}) as project:
+    limits = {"mem_limit": "256m", "memswap_limit": "256m"}
+    with running(store_image, tmp_path, replicas=limits) as project, ExitStack() as stalled:
         project("up", "--wait")
         containers = project("ps", "-q", *REPLICAS).split()
         with connect(",".join(project.endpoints), timeout_s=TIMEOUT_S) as store:
@@ -193,6 +208,8 @@ def test_large_ranges_watches_and_backups_kill_no_replica_within_256_mb(store_im
             )
             assert "the container's memory limit of 256 MiB" in refused.stderr
         # The last replica serves all of these at once.
+        for number in range(10):
+            stalled.enter_context(stalled_watch(endpoint, number))
         count = f"{' '.join(etcdctl)} %s | head -c %d | wc -c"
         sizes = {"get --prefix large/ --limit 25": 25 * MIB, "watch --prefix large/ --rev 1": 60 * MIB}
         readers = [
