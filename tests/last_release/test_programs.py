@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import subprocess
 import sys
 from fnmatch import fnmatchcase
@@ -11,17 +12,22 @@ import pytest
 
 from tests.last_release.__main__ import CHANGES, ROOT
 from tests.last_release.changes import Difference, read_changes
-from tests.support.releases import PREVIOUS, released_sources
+from tests.support.releases import PREVIOUS, extract_commit, released_sources
 
 ABSENT = "(absent)"
 
 
 def run_under_both(tmp_path, module):
     """Return the results of a module of this package under the last release, and under the current code."""
-    results = []
-    for name, sources in (("old", released_sources(tmp_path / "sources", PREVIOUS)), ("new", ROOT)):
+    results, released = [], released_sources(tmp_path / "sources", PREVIOUS)
+    # The helpers use private names, so each side has its own.
+    extract_commit(
+        released, PREVIOUS, *(f"tests/{name}" for name in ("__init__.py", "last_release", "model", "support"))
+    )
+    shutil.copy(ROOT / f"tests/last_release/{module}.py", released / "tests/last_release")
+    for name, sources in (("old", released), ("new", ROOT)):
         (directory := tmp_path / name).mkdir()
-        environment = os.environ | {"PYTHONPATH": f"{sources}{os.pathsep}{ROOT}"}
+        environment = os.environ | {"PYTHONPATH": str(sources)}
         command = [sys.executable, "-m", f"tests.last_release.{module}", "results.json"]
         subprocess.run(command, cwd=directory, env=environment, check=True)
         results.append(json.loads((directory / "results.json").read_bytes()))

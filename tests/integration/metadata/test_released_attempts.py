@@ -118,9 +118,9 @@ def test_an_older_client_reads_resumes_checks_deletes_and_collects(tmp_path, mon
     successor = train("deleted", range(1), 9)
     with synod.connect() as store:
         md = synod.Metadata(store)
-        # The older client's resume has deleted the second attempt's last point, as it always did.
+        # Before 0.6.0, a resume deleted the points that it repeats: here, the second attempt's last one.
         curves = [values(md.attempt_metrics(kept, each.number)) for each in md.attempts(kept)]
-        assert curves == [[1] * 5, [2], [3], [4]]
+        assert curves == [[1] * 5, [2, 2] if release == PREVIOUS else [2], [3], [4]]
         assert (md.attempts(kept)[0].params, len(md.attempts(successor))) == ({"lr": 1}, 1)
         assert ([each.id for each in md.forks(kept)], md.fork_source(orphan).run) == ([fork], None)
         assert values(md.shared_metrics(fork)) == [1, 1, 2]
