@@ -48,7 +48,7 @@ def test_the_readme_commits_a_transaction(run_example, monkeypatch, capsys):
 def test_the_tracking_guide_finds_the_best_run(run_example):
     with synod.start_run("best", experiment="mnist", params={"lr": 0.1, "optimizer": "adam"}) as run:
         run.log_metrics({"acc": 0.95})
-    assert list(run_example("how-to/tracking.md", "nlargest")["frame"]["name"]) == ["best"]
+    assert list(run_example("how-to/tracking.md", "synod.runs")["top"]["name"]) == ["best"]
 
 
 def test_a_model_server_loads_the_promoted_version(run_example):
