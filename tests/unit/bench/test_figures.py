@@ -168,7 +168,10 @@ def test_each_row_beside_etcd_shows_its_own_control_or_none(monkeypatch, rates, 
         assert {row.count("|") for row in text.splitlines()} == {header.count("|")}
 
 
-@pytest.mark.parametrize(("rates", "expected"), CONTROLS)
+@pytest.mark.parametrize(
+    ("rates", "expected"),  # a microbenchmark's ratio is the geometric mean of its pairs
+    [CONTROLS[0], ([80, 100, 125], "**failed**: 1.00×"), *CONTROLS[2:4], ([100, 0, 0], "**failed**: too few runs")],
+)
 def test_each_row_of_the_watches_shows_the_control(rates, expected):
     loads = {"baseline": [100] * 3, "watches": [50] * 3, "leases": [90] * 3, "control": rates}
     output = {name: {"runs": [{"puts_per_s": rate, "p50_ms": 1} for rate in loads[name]]} for name in loads}
