@@ -57,8 +57,15 @@ class Detector:
             self._model = Model(profile)
         dependencies = discover(self.table, rules, functools.partial(report, "finding dependencies"))
         self._votes = [GroupVote(self.table, each, profile.misplacement.trust) for each in dependencies]
-        self._signals = Signals(self.table)
         self._missing = np.array([present_codes(column) < 0 for column in self.table.columns])
+
+    @functools.cached_property
+    def _signals(self) -> Signals:
+        """A cache that is filled on first use. It is not pickled, so the pickles of earlier releases work too."""
+        return Signals(self.table)
+
+    def __getstate__(self) -> dict[str, Any]:
+        return {name: value for name, value in vars(self).items() if name != "_signals"}
 
     def detect(self, examples: Any = None) -> Findings:
         """Score every cell. Without examples, only dependencies and synthetic errors are used."""

@@ -74,11 +74,12 @@ def test_a_detector_has_the_state_that_a_pickle_of_0_4_restores():
     assert set(vars(detector)) == {"_progress", "table", "_model", "_votes", "_missing"}
     assert set(vars(detector._model)) == {"profile", "_settings", "_seed", "_precisions", "_background", "_mean"}
     assert detector.detect({0: {"a": "y"}}).wrong[0, 0]
+    assert pickle.loads(pickle.dumps(detector)).detect({0: {"a": "y"}}).wrong[0, 0]
 
 
 def without_substitutions(detector, labels):
     """Detect as 0.4.0 did: the classifier learns from all labels."""
-    return detector._predict(labels, labels, Settings())[0].probabilities.T >= 0.5
+    return detector._predict(labels, labels, labels, Settings())[0].probabilities.T >= 0.5
 
 
 def by_majority(table, wrong, rows):
