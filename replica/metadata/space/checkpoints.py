@@ -10,15 +10,18 @@ from fnmatch import fnmatchcase
 from itertools import pairwise
 from typing import Any, NamedTuple
 
+from msgspec.structs import replace
+
 from replica.metadata.assets.file_tree import to_layer
 from replica.metadata.assets.ordering import sort_outputs
 from replica.metadata.attempts.cut_off import split_cut_off
-from replica.metadata.attempts.records import StoredAttempt, read_attempts, with_creator
+from replica.metadata.attempts.records import read_attempts, with_creator
 from replica.metadata.attempts.version_metrics import VersionMetrics
 from replica.metadata.backend import Backend
 from replica.metadata.errors import InvalidValue
 from replica.metadata.lifecycle.legacy import guess_output_orders, guess_restored_outputs
 from replica.metadata.model import (
+    DETAILS_PROPERTY,
     FILE_TYPE,
     MODEL_TYPE,
     PURGED,
@@ -53,7 +56,7 @@ async def select_pruned(backend: Backend, run: int, retention: Retention, revisi
         outputs = [output for output in outputs if output.asset]
     if len(outputs) <= (0 if purge_cut_off else keep):
         return []
-    current, cut_off = split_cut_off(outputs, await _read_all_attempts(backend, run, revision))
+    current, cut_off = await _read_cut_off(backend, run, outputs, revision)
     ids = await read_superseded(backend, current, keep, pattern, revision, keep_best=keep_best)
     for own in cut_off.values():
         if purge_cut_off:
@@ -71,11 +74,19 @@ async def without_cut_off(backend: Backend, run: int, outputs: list[Artifact], r
     starts = {output.position and output.position.attempt_ms for output in outputs if output.state != PURGED}
     if len(starts) < 2:  # they are all the last attempt's
         return outputs
-    return split_cut_off(outputs, await _read_all_attempts(backend, run, revision))[0]
+    return (await _read_cut_off(backend, run, outputs, revision))[0]
 
 
-async def _read_all_attempts(backend: Backend, run: int, revision: int) -> list[StoredAttempt]:
-    return with_creator(await read_attempts(backend, run, revision), 0)
+async def _read_cut_off(
+    backend: Backend, run: int, outputs: list[Artifact], revision: int
+) -> tuple[list[Artifact], dict[str, list[Artifact]]]:
+    """Like `split_cut_off`. A version from MLflow's API stores no step, so it gets the one that readers derive."""
+    attempts = with_creator(await read_attempts(backend, run, revision), 0)
+    registered = [each for each in outputs if each.asset and each.state != PURGED and DETAILS_PROPERTY in each.custom]
+    if registered and len(attempts) > 1:
+        steps = {each.id: each.step for each in await VersionMetrics(backend).complete(registered, revision, ())}
+        outputs = [replace(each, step=steps.get(each.id, each.step)) for each in outputs]
+    return split_cut_off(outputs, attempts)
 
 
 async def read_superseded(
