@@ -405,6 +405,7 @@ class Recorder:
             name,
             external_id,
             checkpoint,
+            keep=0 if keep is None else validate_retention(keep, None),
             given=metrics,
             logged=self._last_values,
             last=self._last_points,

@@ -9,6 +9,9 @@ previous epoch's loss. Only the process knows which came first, the save or the 
   version before it, and retention spares both.
 - "Validate 0, save 1, validate 1" may be a loop that saves at ``epoch + 1``, or a check before a loop that saves first.
   The later value counts, but a version also records the earlier one, and retention spares the best by either.
+
+In two cases retention cannot spare the best, so the process warns: a validation arrives after ``keep`` newer saves, or
+a version is saved at an earlier step than the validation right before it.
 """
 
 from __future__ import annotations
@@ -44,6 +47,7 @@ class _Save(msgspec.Struct, kw_only=True):
     number: int
     step: _Step
     metrics: dict[str, float]
+    keep: int
     keep_best: Collection[str]
     open_names: Collection[str] | None
     """The metrics that it may still receive; None for all."""
@@ -90,6 +94,22 @@ class _Series:
             if names:
                 matches.append((save, names))
         return matches
+
+    def find_lagging(self, step: _Step, values: Collection[str]) -> dict[str, int]:
+        """Return the ``keep_best`` metrics that arrive too late for the save at a step, each with its lag in saves.
+
+        Call it before `match`. A save without a copy receives no values, but readers look them up at its step.
+        """
+        if step not in self.by_step:
+            return {}
+        save = self.by_step[step][-1]
+        lag = self.newest.number - save.number
+        if lag < self.newest.keep:
+            return {}
+        awaited = [name for name in self.newest.keep_best if name in values and name not in save.measured]
+        if save.metrics:
+            return {name: lag for name in awaited if self._accepts(save, name)}
+        return {name: lag for name in awaited if save.number >= self._open_from.get(name, 0)}
 
     def _accepts(self, save: _Save, name: str) -> bool:
         if save.open_names is not None and name not in save.open_names:
@@ -149,6 +169,7 @@ class SavedVersions:
         external_id: str,
         checkpoint: Checkpoint,
         *,
+        keep: int,
         given: Mapping[str, Any] | None,
         logged: Collection[str],
         last: Points | None,
@@ -162,6 +183,8 @@ class SavedVersions:
             open_names = ()
         elif has_own_metrics:
             open_names = checkpoint.keep_best.keys() - checkpoint.metrics.keys()
+        if not (checkpoint.metrics or has_own_metrics):
+            self._warn_of_earlier_step(model, checkpoint)
         with self._lock:
             series, step = self._series.get(model), (checkpoint.step, checkpoint.relative)
             measured = self._names.intersection(checkpoint.metrics) if step == self._step else set()
@@ -171,6 +194,7 @@ class SavedVersions:
                 number=0 if series is None else series.newest.number + 1,
                 step=step,
                 metrics=dict(checkpoint.metrics),
+                keep=keep,
                 keep_best=checkpoint.keep_best,
                 open_names=open_names,
                 measured=dict.fromkeys(measured, self._period),
@@ -195,6 +219,17 @@ class SavedVersions:
             )
         return properties | {UNALIGNED_PROPERTY: unaligned} if unaligned else properties
 
+    def _warn_of_earlier_step(self, model: str, checkpoint: Checkpoint) -> None:
+        """Warn if a save has no copy of the validation right before it, because that has a later step."""
+        for name in checkpoint.keep_best:
+            if name in self._names:
+                self._warn_once(
+                    f"earlier step {model!r} {name!r}",
+                    f"a version of {model!r} is saved at step {checkpoint.step}, right after {name!r} was logged at a "
+                    "later step. The version does not get that value, so keep= may purge the best one. If the value is "
+                    "this version's, give log_model and log the same step=, or pass metrics= to log_model",
+                )
+
     def _find_validated(self, checkpoint: Checkpoint, series: _Series | None) -> dict[str, float]:
         """Return `_Save.validated` for the next save."""
         if (checkpoint.step, checkpoint.relative) == self._step:
@@ -213,8 +248,11 @@ class SavedVersions:
             return None
         matched = {}
         ambiguous: list[tuple[str, str]] = []
+        lagging: list[tuple[str, str, int]] = []
         with self._lock:
             for model, series in self._series.items():
+                for name, lag in series.find_lagging(at, values).items():
+                    lagging.append((model, name, lag))
                 for save, names in series.match(at, values, self._period):
                     matched[save.external_id] = names
                     self.decides_retention |= any(name in save.keep_best for name in names)
@@ -225,6 +263,13 @@ class SavedVersions:
                 f"{name!r} is logged right before a version of {model!r} is saved, and again at that version's step. "
                 "The version gets the later value, which may be the next one's. keep_best= spares both candidates. To "
                 "rank them rightly, give log_model the step= of its own validation, or pass metrics= to log_model",
+            )
+        for model, name, lag in lagging:
+            self._warn_once(
+                f"lagging {model!r} {name!r}",
+                f"{name!r} arrives for the version of {model!r} at step {step} only after newer ones were saved, so "
+                "keep= may have purged that version already, even if it is the best. To keep each version until it is "
+                f"validated, pass keep={lag + 1} or more to log_model",
             )
         return matched or None
 
