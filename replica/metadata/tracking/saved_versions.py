@@ -10,8 +10,8 @@ previous epoch's loss. Only the process knows which came first, the save or the 
 - "Validate 0, save 1, validate 1" may be a loop that saves at ``epoch + 1``, or a check before a loop that saves first.
   The later value counts, but a version also records the earlier one, and retention spares the best by either.
 
-In two cases retention cannot spare the best, so the process warns: a validation arrives after ``keep`` newer saves, or
-a version is saved at an earlier step than the validation right before it.
+In three cases retention cannot spare the best, so the process warns: a validation arrives after ``keep`` newer saves, a
+version is saved at an earlier step than the validation right before it, or validations and saves never leave one step.
 """
 
 from __future__ import annotations
@@ -111,6 +111,13 @@ class _Series:
             return {name: lag for name in awaited if self._accepts(save, name)}
         return {name: lag for name in awaited if save.number >= self._open_from.get(name, 0)}
 
+    def find_repeated(self, step: _Step, period: int) -> list[str]:
+        """Return the ``keep_best`` metrics of "validate, first save, validate" at the step of this second save."""
+        first = self.first
+        if self.newest is not first or first.step != step or first.open_names is not None:
+            return []
+        return [name for name in first.logged_before if name in self._steps and first.measured.get(name) == period]
+
     def _accepts(self, save: _Save, name: str) -> bool:
         if save.open_names is not None and name not in save.open_names:
             return False
@@ -188,6 +195,7 @@ class SavedVersions:
         with self._lock:
             series, step = self._series.get(model), (checkpoint.step, checkpoint.relative)
             measured = self._names.intersection(checkpoint.metrics) if step == self._step else set()
+            repeated = [] if series is None else series.find_repeated(step, self._period)
             self._period += 1
             save = _Save(
                 external_id=external_id,
@@ -210,6 +218,13 @@ class SavedVersions:
                 series.unaligned.update(series.find_unaligned(save))
             series.add(save)
             unaligned = [] if has_own_metrics else sorted(series.unaligned.intersection(checkpoint.keep_best))
+        for name in repeated:
+            self._warn_once(
+                f"repeated {model!r} {name!r}",
+                f"{name!r} is logged again at the step of the previous version of {model!r}, which gets that value. If "
+                "it is the next version's, keep= may purge the best one. Give each version a step= of its own, or pass "
+                "metrics= to log_model",
+            )
         for name in unaligned:
             self._warn_once(
                 f"unaligned {model!r} {name!r}",
