@@ -190,7 +190,11 @@ def _rare_cases(column: Column) -> Bits:
     prefixes = {word: found[0] for word in set().union(*words) if (found := _PREFIX.match(word))}
     counts = Counter(prefixes.values())
     stems = {word: word.removeprefix(prefix) for word, prefix in prefixes.items() if counts[prefix] > 1}
-    word_form = cache(lambda word: form(stems.get(word, word)))
+
+    @cache
+    def word_form(word: str) -> str:
+        return form(stems.get(word, word))
+
     return _with_rare_feature(column, [set(map(word_form, each)) for each in words])
 
 
