@@ -96,7 +96,6 @@ async def test_the_tutorials_best_checkpoint_is_promoted_in_the_browser(visit, s
     await page.click("[name=column][value='metrics.val_loss.min']")
     await page.click(".columns button")
     await page.click("[title='Sort by metrics.val_loss.min']")
-    await page.click("[aria-sort=descending] [title='Sort by metrics.val_loss.min']")
     await page.wait(
         "!!document.querySelector('[aria-sort=ascending]') && plots.lastChild.lastChild.data.length", "ranked"
     )
