@@ -1,5 +1,6 @@
 """Fixtures for all tests."""
 
+import os
 import signal
 
 import pytest
@@ -37,3 +38,17 @@ def private_home(tmp_path_factory):
         for name in ("SYNOD_SPOOL", "SYNOD_ARTIFACTS", "SYNOD_CONSOLE", "SYNOD_OFFLINE"):
             patch.delenv(name, raising=False)
         yield
+
+
+@pytest.fixture(autouse=True)
+def restored_connection_variables():
+    """Keep one test's credentials and endpoints from reaching the next.
+
+    Two patches of one variable leave a value behind if they are undone in the order in which they were made.
+    """
+    names = ("SYNOD_TOKEN", "SYNOD_USER", "SYNOD_PASSWORD", "SYNOD_ENDPOINTS", "SYNOD_PREFIX")
+    before = {name: os.environ[name] for name in names if name in os.environ}
+    yield
+    for name in names:
+        os.environ.pop(name, None)
+    os.environ.update(before)
