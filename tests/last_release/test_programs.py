@@ -22,7 +22,7 @@ def run_under_both(tmp_path, module):
     results, released = [], released_sources(tmp_path / "sources", PREVIOUS)
     # The helpers use private names, so each side has its own.
     extract_commit(
-        released, PREVIOUS, *(f"tests/{name}" for name in ("__init__.py", "last_release", "model", "support"))
+        released, PREVIOUS, *(f"tests/{name}" for name in ("__init__.py", "last_release", "laws", "model", "support"))
     )
     shutil.copy(ROOT / f"tests/last_release/{module}.py", released / "tests/last_release")
     for name, sources in (("old", released), ("new", ROOT)):
