@@ -61,11 +61,12 @@ PLANTED = {
     ),
     "deletion": PlantedBug(
         Planner, "_users", _overlook_stages,
-        "train set_stage prune delete_run", r"is gone|the model rejects it|subject: +\('(model|version)'",
+        "create_run register_upload set_stage delete_run",
+        r"is gone|the model rejects it|subject: +\('(model|version)'",
     ),
     "collection": PlantedBug(
         FileGroup, "garbage", _overlook_references,
-        "train register_upload copy_version delete_version delete_run gc", r"is gone|subject: +\('(file|content)'",
+        "train register_upload copy_version delete_version gc", r"is gone|subject: +\('(file|content)'",
     ),
     "search-cache": PlantedBug(
         ChangeParser, "add", _overlook_changed_objects,

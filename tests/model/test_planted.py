@@ -10,13 +10,10 @@ SEED = 2
 STEPS_MAX = 6000
 """Far more than the seed needs: another release of Hypothesis draws other steps from it."""
 
-RARE = {"deletion", "collection"}
-"""These need a rare sequence of steps, which the seed reaches only after minutes."""
-
 
 @pytest.mark.heavy
-@pytest.mark.timeout(3600)
-@pytest.mark.parametrize("name", [pytest.param(name, marks=[pytest.mark.slow] * (name in RARE)) for name in PLANTED])
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("name", PLANTED)
 def test_random_search_finds_a_planted_bug(tmp_path, name):
     bug = PLANTED[name]
     with clusters.in_process(tmp_path) as cluster, bug.patch():
