@@ -9,7 +9,8 @@
     path = synod.download("classifier@production")
 
 This package only re-exports names of `replica`, and imports each when it is first used. The adapters for other
-libraries are in `synod.lightning`, `synod.transformers` and `synod.optuna`.
+libraries are in `synod.lightning`, `synod.transformers` and `synod.optuna`. The tools for data sets are in
+`synod.exploration`, `synod.detection`, `synod.repair` and `synod.inspection`.
 """
 
 from importlib import import_module
@@ -272,8 +273,13 @@ __all__ = [
 
 _MODULES = ("replica.client", "replica.metadata", "replica.datasets.content")
 
+# These need extras, so they are not in `__all__`: `from synod import *` must work without any.
+_DATA_TOOLS = ("exploration", "detection", "repair", "inspection")
+
 
 def __getattr__(name: str) -> Any:
+    if name in _DATA_TOOLS:
+        return import_module(f"synod.{name}")
     if name in __all__:
         for module in ("replica.metadata.fluent",) if name.islower() else _MODULES:
             if (found := getattr(import_module(module), name, None)) is not None:

@@ -194,3 +194,14 @@ def test_broken_links_are_found():
 )
 def test_commands_that_do_not_exist_are_found(line, wrong):
     assert next(filter(None, map(command_error, shell_commands(line))), None) == wrong
+
+
+def test_the_guides_for_applications_import_nothing_from_replica():
+    navigation = (ROOT / "mkdocs.yml").read_text().partition("- Program:")[2].partition("- Research:")[0]
+    guides = re.findall(r"how-to/\S+", navigation)
+    assert "how-to/datasets.md" in guides
+    assert [
+        each
+        for each in guides
+        if re.search(r"import replica|from replica\S* import", (ROOT / "docs" / each).read_text())
+    ] == []

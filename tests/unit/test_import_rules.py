@@ -225,3 +225,12 @@ def test_importing_a_package_loads_nothing_it_must_not(package, absent):
     program = f"import sys, {package}; print(*sorted({absent!r} & sys.modules.keys()))"
     result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
     assert result.stdout.split() == []
+
+
+def test_the_tools_for_data_sets_load_on_first_use():
+    program = (
+        "import sys, synod; print('replica.datasets' in sys.modules, synod.exploration.diff.__name__, "
+        "'replica.datasets.detection' in sys.modules)"
+    )
+    result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
+    assert result.stdout.split() == ["False", "diff", "False"]

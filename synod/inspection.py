@@ -1,0 +1,33 @@
+"""Inspection of neural networks."""
+
+from replica.datasets.inspection import (
+    LinearProbe,
+    LogisticProbe,
+    Records,
+    categorical,
+    huggingface_model,
+    inspect,
+    masks,
+    onnx_model,
+    patterns,
+    sklearn_model,
+    torch_model,
+    verify,
+    words,
+)
+
+__all__ = [
+    "LinearProbe",
+    "LogisticProbe",
+    "Records",
+    "categorical",
+    "huggingface_model",
+    "inspect",
+    "masks",
+    "onnx_model",
+    "patterns",
+    "sklearn_model",
+    "torch_model",
+    "verify",
+    "words",
+]

@@ -1,0 +1,5 @@
+"""Repair of the errors in a table."""
+
+from replica.datasets.repair import repair
+
+__all__ = ["repair"]
