@@ -21,7 +21,7 @@ from replica.client.arguments import (
     make_transaction,
 )
 from replica.client.auth import AsyncAuth
-from replica.client.coordination.cleanup import Cleanup
+from replica.client.coordination.cleanup import TRANSIENT, Cleanup
 from replica.client.coordination.expiring import put_expiring
 from replica.client.coordination.leases import AsyncLease, LeaseRequest
 from replica.client.coordination.locks import ELECTIONS, LOCKS, TTL_S, AsyncElection, AsyncLock, queue_prefix
@@ -125,6 +125,8 @@ class AsyncStore:
         self._main: Connection | None = None
         self._stale: Connection | None = None
         self._renewals: Connection | None = None
+        self._are_renewals_delayed = False
+        """A renewal has failed, and the first connection has been busy at each renewal since."""
         self._router: ReadRouter | None = None
         self._watches: WatchConnection | None = None
         self._queue_watches: WatchConnection | None = None
@@ -647,8 +649,22 @@ class AsyncStore:
         return described
 
     def renew_lease(self, lease: int, *, timeout_s: float | None = None) -> Future[LeaseGranted]:
-        """Reset the TTL of the lease with this id. Raises `LeaseUnknown`."""
-        return self.execute(KeepAlive(as_int(lease, "lease")), timeout_s=timeout_s)
+        """Reset the TTL of the lease with this id. Raises `LeaseUnknown`.
+
+        The response may wait behind the results of this store's reads. If a renewal times out there, the next ones
+        take a second connection. So keep ``timeout_s`` to a third of the TTL and try again, as `lease` does.
+        """
+        renewal = KeepAlive(as_int(lease, "lease"))
+        if (connection := self._connection_for_renewals()) is None:
+            renewed = self.execute(renewal, timeout_s=timeout_s)
+        else:
+            renewed = connection.submit(renewal, self._timeout_s if timeout_s is None else as_timeout(timeout_s))
+        renewed.add_done_callback(self._note_renewal)
+        return renewed
+
+    def _note_renewal(self, renewed: Future[LeaseGranted]) -> None:
+        if not renewed.cancelled() and isinstance(renewed.exception(), TRANSIENT):
+            self._are_renewals_delayed = True
 
     def revoke_lease(self, lease: int, *, timeout_s: float | None = None) -> Future[LeaseRevoked]:
         """End the lease with this id and atomically delete its keys. Raises `LeaseUnknown`."""
@@ -802,8 +818,9 @@ class AsyncStore:
         return self._main
 
     def _connection_for_renewals(self) -> Connection | None:
-        """Return a second connection for writes if the first is busy with a transfer. Raises `Closed`."""
-        if not self._connection().is_transferring:
+        """Return a second connection if a transfer on the first delays renewals. Raises `Closed`."""
+        if not (self._are_renewals_delayed and self._connection().is_transferring):
+            self._are_renewals_delayed = False
             return None
         if self._renewals is None:
             self._renewals = self._connect(follow_leader=True)

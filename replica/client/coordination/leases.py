@@ -20,8 +20,7 @@ from replica.client.arguments import SECONDS_MAX, as_bool, as_callable, as_int, 
 from replica.client.coordination.cleanup import Cleanup, WriteStore, confirm
 from replica.client.errors import Closed, InvalidArgument, LeaseLost, LeaseUnknown, SynodError
 from replica.client.options import Options
-from replica.client.session.connection import Connection
-from replica.kv.operations import LEASE_TTL_MS_MAX, GrantLease, KeepAlive, LeaseGranted, RevokeLease
+from replica.kv.operations import LEASE_TTL_MS_MAX, GrantLease, LeaseGranted, RevokeLease
 from replica.platforms import now
 
 logger = logging.getLogger("replica.client")
@@ -42,8 +41,8 @@ class LeaseStore(WriteStore, Protocol):
     def _cleanup(self) -> Cleanup:
         """Return the pending removals of the running event loop. Raises `Closed`."""
 
-    def _connection_for_renewals(self) -> Connection | None:
-        """Return a second connection for writes if the first is busy with a transfer. Raises `Closed`."""
+    def renew_lease(self, lease: int, /, *, timeout_s: float | None) -> asyncio.Future[LeaseGranted]:
+        """Reset the TTL of a lease. Raises `LeaseUnknown`."""
 
 
 def keep_block_error(exc_info: tuple[object, ...]) -> AbstractContextManager[None]:
@@ -74,8 +73,6 @@ class AsyncLease:
         self._lost: LeaseLost | None = None
         self._revoked = False
         self._is_renewed = keep_alive
-        self._is_delayed = False
-        """A renewal has failed, and the store's connection has been busy at each renewal since."""
         self._has_chosen_id = False
         """The caller chose the id, so another client may use it once this lease has expired."""
         self._queues: set[bytes] = set()
@@ -124,19 +121,11 @@ class AsyncLease:
         self.check()
         sent = now()
         try:
-            await self._send_renewal(as_optional_timeout(timeout_s))
+            await self._store.renew_lease(self.id, timeout_s=as_optional_timeout(timeout_s))
         except LeaseUnknown as error:
             self._mark_lost(error.reason)
             raise LeaseLost(error.reason) from None
         self._expires_at = max(self._expires_at, sent + self.ttl_s)
-
-    def _send_renewal(self, timeout_s: float | None) -> asyncio.Future[Any]:
-        """Send a renewal. No window bounds the responses to reads, so after a delay it takes another connection."""
-        connection = self._store._connection_for_renewals() if self._is_delayed else None
-        if connection is None:
-            self._is_delayed = False
-            return self._store.execute(KeepAlive(self.id), timeout_s=timeout_s)
-        return connection.submit(KeepAlive(self.id), self._store.options.timeout_s if timeout_s is None else timeout_s)
 
     async def revoke(self, *, timeout_s: float | None = None) -> None:
         """End the lease and delete its keys. Succeeds if it has already ended; raises `LeaseLost` in a forked child.
@@ -188,7 +177,6 @@ class AsyncLease:
                 return
             except SynodError as error:
                 logger.debug("lease %d was not renewed: %s", self.id, error)
-                self._is_delayed = True
                 pause_s = min(RETRY_S, self.ttl_s / RENEWALS)
 
     def _mark_lost(self, reason: str) -> None:

@@ -181,3 +181,21 @@ async def test_a_lease_is_renewed_on_a_second_connection_while_results_of_reads_
         assert lease._expires_at > granted_until
         del busy.serve
     assert [stream.ended for stream in replica.streams] == [True, True]
+
+
+async def test_a_renewal_by_id_takes_the_second_connection_after_one_has_timed_out_behind_reads(cluster):
+    replica = cluster.replicas[0]
+    async with connected(cluster, stall_s=3600.0) as store:
+        await store.execute(GrantLease(60_000, 1))
+        busy = replica.streams[-1]
+        busy.serve = lambda _frame: None
+        with pytest.raises(MaybeCommitted):
+            await store.renew_lease(1, timeout_s=0.05)
+
+        def is_transferring():
+            busy.put(ServerFrame(read_results=[ReadResult(id=1 << 30)]))
+            return store._connection().is_transferring
+
+        await eventually(is_transferring, "a result has arrived")
+        assert (await store.renew_lease(1)).lease == 1
+        del busy.serve
