@@ -122,7 +122,18 @@ class IdTokenVerifier:
             raise Unavailable(f"{problem} ({str(error)[:300]}); nothing was changed: try again") from None
         if subject != claims["sub"]:
             raise Unauthenticated("the provider's userinfo is not about the ID token's subject; nothing was changed")
+        if is_signed and not self._is_for_this_client(userinfo):
+            raise Unauthenticated(
+                "the signed userinfo is of another issuer, or for another client; nothing was changed"
+            )
         return dict(userinfo)
+
+    def _is_for_this_client(self, userinfo: dict[str, Any]) -> bool:
+        """Check the claims ``iss`` and ``aud`` of signed userinfo. A provider may omit them."""
+        issuer, client_id = self._config.issuer, self._config.client_id
+        audience = userinfo.get("aud", client_id)
+        audiences = audience if isinstance(audience, list) else [audience]
+        return bool(userinfo.get("iss", issuer) == issuer) and client_id in audiences
 
     def _decode(self, id_token: str) -> dict[str, Any]:
         if self._clock() < self._keys_expire_at:

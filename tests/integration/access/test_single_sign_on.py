@@ -318,6 +318,18 @@ async def test_userinfo_that_fails_or_is_about_another_person_changes_nothing(tm
         assert state_of(cluster.running[1]).auth.canonical() == before
 
 
+def test_signed_userinfo_of_another_issuer_or_for_another_client_is_refused(provider):
+    verifier, tokens = verifier_of(provider), provider.tokens("1")
+    claims, provider.signs_userinfo = verifier.verify(tokens["id_token"], "nonce"), True
+    right = {"iss": claims["iss"], "aud": claims["aud"]}
+    provider.wrong_userinfo = right
+    assert verifier.fetch_userinfo(claims, tokens["access_token"])["sub"] == "1"
+    for wrong in ({"iss": "https://other.example.org"}, {"aud": "other"}, {"aud": ["other"]}):
+        provider.wrong_userinfo = right | wrong
+        with pytest.raises(Unauthenticated, match="another issuer, or for another client"):
+            verifier.fetch_userinfo(claims, tokens["access_token"])
+
+
 def test_an_access_token_is_sent_only_over_https(provider):
     provider.metadata, verifier = {"userinfo_endpoint": "ftp://127.0.0.1/userinfo"}, verifier_of(provider)
     tokens = provider.tokens("1")
