@@ -15,11 +15,15 @@ from replica.kv.long_keys import LongKeyStore
 from replica.kv.objects import AtomicRegisters, PlainRegisters
 from replica.kv.restore import restore, restore_objects
 from replica.kv.store import Store
+from replica.storage.data_directory import COMPATIBLE_FORMAT
 from replica.storage.log.records import RECOVERED_KEY, ForcedRecovery
 from replica.storage.snapshots.backup import BackupError, BackupReader
 
 _HASHED_KEY: Final = re.compile(rb"[0-9a-f]{64}#{187}")
 """What `bounded_key` returns for a long key."""
+
+_DIRECTORY_FORMATS: Final = {3: 9, 4: 10}
+"""By backup format: a release that would misread a backup's rights must refuse the restored directory too."""
 
 
 class VerifiedBackup:
@@ -84,6 +88,7 @@ class Seed:
         self._spec = spec
         self._proposal = ForcedRecovery(cluster, revision_gap) if propose_gap and capabilities.total_order else None
         self.has_state = not capabilities.registers
+        self.format_min = _DIRECTORY_FORMATS.get(header.version, COMPATIBLE_FORMAT)
 
     def fill(self, store: Store) -> None:
         """Write the keys into an empty state. Requires `has_state`."""

@@ -15,7 +15,7 @@ from replica.consensus.switching import why_not_switchable
 from replica.driver.manifest import SnapshotManifest
 from replica.kv.history_origin import REVISION_GAP
 from replica.storage import errors
-from replica.storage.data_directory import Identity, has_partial_restore, is_formatted, read_identity
+from replica.storage.data_directory import COMPATIBLE_FORMAT, Identity, has_partial_restore, is_formatted, read_identity
 from replica.storage.disk.environment import is_exhausted, is_full
 from replica.storage.errors import CorruptStorage, DiskRolledBack, NotFormatted, StorageError
 from replica.storage.recovery import Storage, format_storage, open_storage
@@ -72,6 +72,7 @@ def format_seeded(config: NodeConfig, seed: Seed | None) -> Identity:
             manifest=SnapshotManifest(configuration=config.initial_configuration()) if config.bootstrap else None,
             fill=seed.fill if seed is not None and seed.has_state else None,
             records=None if seed is None else seed.log_writes(),
+            format_min=COMPATIBLE_FORMAT if seed is None else seed.format_min,
         )
     except StorageError as error:
         raise to_node_failure(error) from error

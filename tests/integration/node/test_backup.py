@@ -12,7 +12,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from replica.backup.offline import back_up_directory
-from replica.backup.restore import restore_replica
+from replica.backup.restore import restore_embedded, restore_replica
 from replica.backup.summary import requires_login
 from replica.cli import main
 from replica.client import MaybeCommitted, Unauthenticated, connect_async
@@ -23,6 +23,7 @@ from replica.kv.retention import Retention, read_retention
 from replica.node.administration import backups
 from replica.node.errors import WrongIdentity
 from replica.rpc import RpcError
+from replica.storage.data_directory import read_identity
 from replica.storage.snapshots.backup import BackupHeader, BackupReader, write_backup
 from replica.wire import typed as wire
 from tests.support.marks import slow
@@ -310,6 +311,14 @@ async def test_the_sample_of_format_4_keeps_people_out_through_another_backup(tm
         await synod("backup", str(tmp_path / "again"), "--endpoints", url_of(cluster), "--token=operator")
     with BackupReader(sample) as first, BackupReader(tmp_path / "again") as second:
         assert (second.header.version, second.header.records) == (4, first.header.records)
+
+
+@pytest.mark.parametrize(("backup_format", "directory_format"), [(2, 7), (3, 9), (4, 10)])
+def test_a_release_that_would_ignore_the_rights_in_a_backup_cannot_open_its_embedded_store(
+    tmp_path, backup_format, directory_format
+):
+    restore_embedded(Path(__file__).parents[2] / "formats" / f"backup-{backup_format}.synod", f"file:{tmp_path}/store")
+    assert read_identity(tmp_path / "store").format == directory_format
 
 
 @pytest.mark.parametrize("protocol", [pytest.param("raft", marks=pytest.mark.heavy), slow("wpaxos"), slow("abd")])
