@@ -192,8 +192,14 @@ def _describe(plan: RemovalPlan) -> Report:
         lines.append(f"delete {found.files:,} files, {format_bytes(found.file_bytes)}, in {place.root}")
     if plan.unknown:
         lines.append(f"of those, {len(plan.unknown):,} directories may be another cluster's, such as {plan.unknown[0]}")
+    if plan.other_stores:
+        lines.append(
+            f"leave the files of the stores {', '.join(plan.other_stores)}, whose keys it deletes: to free "
+            "those files, first delete their objects, and run `synod md gc` there"
+        )
     if not plan.files:
         lines.append("delete no files: no artifact root is recorded; see --artifacts")
     facts: dict[str, Any] = {"name": plan.team, "keys": plan.keys, "unknown": plan.unknown}
+    facts["other_stores"] = plan.other_stores
     facts["roots"] = {place.root: found._asdict() for place, found in plan.files.items()}
     return facts | {field: names for field, (_, names) in access.items()}, lines

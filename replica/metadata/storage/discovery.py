@@ -111,11 +111,14 @@ class _SkipScan:
         return self._has_layout[prefix]
 
 
-async def find_prefixes(store: AsyncStore) -> list[str]:
-    """Return the key prefixes of the metadata stores that the client may read, sorted."""
+async def find_prefixes(store: AsyncStore, *, within: bytes = b"") -> list[str]:
+    """Return the sorted key prefixes of the metadata stores that the client may read, or of those ``within`` one."""
     detector, scan, intervals = PrefixDetector(), _SkipScan(store), [(b"", b"")]
-    with suppress(Unsupported):
-        intervals = (await store.auth.whoami()).rights.readable.intervals
+    if within:
+        intervals = [(within, prefix_end(within))]
+    else:
+        with suppress(Unsupported):
+            intervals = (await store.auth.whoami()).rights.readable.intervals
     for first, last in intervals:
         with suppress(Unsupported, PermissionDenied):  # no total order; replicas of 0.3.0 do not report rights
             async for key in scan.keys(first, last):

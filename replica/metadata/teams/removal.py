@@ -18,13 +18,14 @@ from replica.client.ranges import successor
 from replica.metadata.errors import NotFound, WrongState
 from replica.metadata.storage.artifact_root import RootLocator
 from replica.metadata.storage.database import Database
+from replica.metadata.storage.discovery import find_prefixes
 from replica.metadata.storage.file_paths import parse_path, to_location
 from replica.metadata.storage.identity import StoreIdentity
 from replica.metadata.storage.keys import Keys
 from replica.metadata.teams.files import DirectFiles, FileUsage, ServedFiles, locate_files
 from replica.metadata.teams.grants import Grants, find_grants, revoke_grants
 from replica.metadata.teams.usage import owned_prefixes, scan_keys
-from replica.teams import team_prefix
+from replica.teams import team_keys, team_prefix
 
 TOMBSTONES: Final = ".synod-removed-teams/"
 _BEGUN: Final = b"begun"
@@ -46,6 +47,8 @@ class RemovalPlan(NamedTuple):
     files: dict[DirectFiles | ServedFiles, FileUsage]
     unknown: list[str]
     """The directories among those files that a team of this name in another cluster may need."""
+    other_stores: list[str]
+    """The prefixes of further metadata stores among its keys. Their files are in other directories, and remain."""
 
 
 async def plan_removal(store: AsyncStore, team: str, roots: Sequence[str] = ()) -> RemovalPlan:
@@ -60,7 +63,8 @@ async def plan_removal(store: AsyncStore, team: str, roots: Sequence[str] = ()) 
     unknown = []
     if tombstone is None or tombstone.value != _BEGUN:  # else they were confirmed, and their records may be gone
         unknown = await _find_unknown(store, team, list(files))
-    return RemovalPlan(team, grants, keys, files, unknown)
+    stores = await find_prefixes(store, within=team_keys(team).encode())
+    return RemovalPlan(team, grants, keys, files, unknown, [each for each in stores if each != team_prefix(team)])
 
 
 async def _find_unknown(store: AsyncStore, team: str, places: Sequence[DirectFiles | ServedFiles]) -> list[str]:

@@ -9,7 +9,7 @@ import pytest
 from replica.client import AsyncStore, PermissionDenied, Unauthenticated, Unavailable
 from replica.client.errors import Compacted
 from replica.kv.operations import DeleteRange
-from replica.metadata import WrongLayout
+from replica.metadata import Metadata, WrongLayout
 from replica.metadata.storage.file_paths import confined_directory, pinned_directory, prefix_tag
 from replica.metadata.teams import usage
 from replica.teams import protected_keys, team_prefix
@@ -103,6 +103,14 @@ def test_the_files_of_another_clusters_team_of_that_name_are_deleted_only_on_req
         assert state(staging) == before
         staging.run("team remove vision --yes --include-unknown")
     assert [path.name for path in files_in(site.root / "stores")] == ["only through MLflow"]
+
+
+def test_a_removal_names_the_further_stores_whose_files_it_leaves(site):
+    assert "leave the files" not in site.run("team remove vision --dry-run").stdout
+    Metadata(site.admin, prefix="teams/vision/scratch/").define_type("Data")
+    site.metadata("vision").define_type("Data")
+    assert site.report("team remove vision --dry-run")["other_stores"] == ["teams/vision/scratch/"]
+    assert "leave the files of the stores teams/vision/scratch/" in site.run("team remove vision --yes").stdout
 
 
 def test_the_administrators_own_root_is_not_the_teams(site, tmp_path, monkeypatch):
