@@ -79,7 +79,7 @@ from replica.console.sweeps import keep_sweeping
 from replica.console.teams import NO_TEAM, TEAMS_PATH, TeamMiddleware, lacks_team, team_of
 from replica.console.visitors import Visitors
 from replica.datasets.content import ContentError
-from replica.metadata import NotFound, WrongLayout
+from replica.metadata import NotFound, PartlyDeleted, PartlyProtected, WrongLayout
 from replica.metadata.storage.addresses import artifact_location
 
 if TYPE_CHECKING:
@@ -283,6 +283,8 @@ async def _store_error_page(request: Request, error: SynodError) -> Response:
         status, title = 410, "That revision has been compacted"
     elif isinstance(error, WrongLayout | NotCommitted):
         status, title = 409, "Request rejected"
+    elif isinstance(error, PartlyProtected | PartlyDeleted):
+        status, title = 409, "Only partly done"
     else:
         status, title = 500, "Something went wrong"
     if request.url.path.endswith(".json"):

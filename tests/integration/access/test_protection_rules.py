@@ -67,7 +67,8 @@ def test_the_models_page_lets_the_user_choose_whether_a_rule_covers_data_sets(te
     assert lead.form("/change/0/protect", alias="live", models_only="True").is_redirect
     assert "rows.csv" not in copied(team)
     # A console copies nothing from outside its artifact root.
-    assert "table@1.0.0 cannot be pinned" in lead.form("/change/0/protect", alias="live").text
+    partly = lead.form("/change/0/protect", alias="live")
+    assert (partly.status_code, "table@1.0.0 cannot be pinned" in partly.text) == (409, True)
     assert [rule.models_only for rule in lead.md.protection().rules if rule.alias == "live"] == [True, False]
 
 
