@@ -11,19 +11,27 @@ import click
 from deploy import admin
 from deploy.cli_options import ClusterTarget, cli_errors, json_option, target_options
 from deploy.members import LEADER_TIMEOUT_S
-from replica.cli.arguments import timeout_option
+from replica.cli.arguments import Duration
 from replica.output import json_text, printable
 from replica.wire.v1 import admin_pb2
 
 DIFFER: Final = 4
 INCOMPLETE: Final = 5
 
+TIMEOUT_S: Final = 600.0
 POLL_S: Final = 0.05
 
 
 @click.command()
 @target_options
-@timeout_option(600.0, allow_zero=True)
+@click.option(
+    "--timeout",
+    "timeout_s",
+    type=Duration(),
+    default=TIMEOUT_S,
+    show_default=True,
+    help="Time to wait; 0 means the default.",
+)
 @json_option
 @cli_errors()
 def verify(target: ClusterTarget, *, timeout_s: float, as_json: bool) -> None:
@@ -40,7 +48,7 @@ def verify(target: ClusterTarget, *, timeout_s: float, as_json: bool) -> None:
       4  some replicas differ; the output says which, and from which revision
       5  the replicas that were compared agree, but some were not compared
     """
-    reply = admin.verify(_coordinator(target), timeout_s=timeout_s, access=target.credentials())
+    reply = admin.verify(_coordinator(target), timeout_s=timeout_s or TIMEOUT_S, access=target.credentials())
     missing = [each.replica for each in reply.replicas if not each.digest]
     if as_json:
         fields = ("replica", "position", "revision", "keys", "digest", "problem")

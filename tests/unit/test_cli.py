@@ -156,6 +156,20 @@ def test_verify_reports_that_no_replica_answers(monkeypatch):
     assert "no replica answers" in result.stderr
 
 
+def test_verify_refuses_a_negative_timeout_and_takes_zero_for_its_default(monkeypatch):
+    timeouts = []
+
+    def verify(_address, *, timeout_s, access):
+        timeouts.append(timeout_s)
+        return VerifyReply()
+
+    monkeypatch.setattr("deploy.verify_cli._coordinator", lambda _target: "")
+    monkeypatch.setattr("deploy.verify_cli.admin.verify", verify)
+    command = ["verify", "--endpoints", "127.0.0.1:20001", "--timeout"]
+    assert [CliRunner().invoke(main, [*command, value]).exit_code for value in ("-1", "0", "5")] == [2, 0, 0]
+    assert timeouts == [600, 5]
+
+
 def test_verify_does_not_report_equal_states_if_a_replica_holds_older_versions():
     """With register protocols a write reaches a majority, and the other replicas only on a later read."""
     replicas = [VerifiedReplica(replica=number, digest=digest) for number, digest in ((1, "a"), (2, "a"), (3, "b"))]
