@@ -170,6 +170,11 @@ def _default_store() -> str:
             "this machine has a cluster, so name the target: --folder NEW, --config FILE, or --endpoints local: for "
             "the local store; nothing was restored"
         )
+    click.echo(
+        "Restoring the local store, since no target is named: a stopped cluster, such as one of Compose, is not "
+        "restored by this. For that, run this command in each replica's container, or with its --config.",
+        err=True,
+    )
     return "local:"
 
 

@@ -82,7 +82,8 @@ def test_a_mistake_changes_nothing(command, status, message):
 
 
 def test_the_local_store_is_not_mistaken_for_a_cluster(monkeypatch):
-    synod("restore backup")
+    assert "a stopped cluster, such as one of Compose, is not restored" in synod("restore backup").stderr
+    assert "Compose" not in synod("restore backup --replace --endpoints local:").stderr
     before = sorted(Path("home").rglob("*"))
     with monkeypatch.context() as patch:
         patch.setattr("replica.cli.local_store._is_listening", lambda _endpoints: True)
