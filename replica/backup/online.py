@@ -7,6 +7,7 @@ merged, and the newest copy of each key wins.
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -112,12 +113,17 @@ def record_backup(store: Store) -> None:
     _notify_members(store, "RecordBackup", b"")
 
 
-def record_findings(store: Store, *, damaged_files: int, rehearsal_failed: bool, pin_mismatches: int) -> None:
-    """Report what a complete backup has found to the members, which warn of it until the next report. Blocks."""
+def record_findings(
+    store: Store, location: str, *, damaged_files: int, rehearsal_failed: bool, pin_mismatches: int
+) -> None:
+    """Report a complete backup's findings to the members, which warn until that location's next report. Blocks."""
     from replica.wire.typed import RecordFindingsRequest
 
     request = RecordFindingsRequest(
-        damaged_files=damaged_files, rehearsal_failed=rehearsal_failed, pin_mismatches=pin_mismatches
+        location=re.sub(r"(?<=://)[^/]*@|\?.*", "", location),  # every client sees warnings, so without credentials
+        damaged_files=damaged_files,
+        rehearsal_failed=rehearsal_failed,
+        pin_mismatches=pin_mismatches,
     )
     _notify_members(store, "RecordFindings", request.SerializeToString())
 

@@ -81,6 +81,7 @@ def back_up_all(
         if store is not None:
             record_findings(
                 store,
+                backups.location,
                 damaged_files=len(report.scrub.damaged),
                 rehearsal_failed=bool(report.failed_rehearsal),
                 pin_mismatches=len(report.pin_mismatches),

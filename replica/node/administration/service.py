@@ -316,8 +316,9 @@ class AdminService(wire.AdminServicer):
     async def RecordFindings(  # noqa: N802
         self, request: wire.RecordFindingsRequest, context: Any
     ) -> wire.RecordFindingsReply:
-        """Replace the warnings about what the last complete backup has found."""
+        """Replace the warnings about what the last complete backup at a location has found."""
         self._engine.health.record_findings(
+            request.location,
             damaged_files=request.damaged_files,
             rehearsal_failed=request.rehearsal_failed,
             pin_mismatches=request.pin_mismatches,

@@ -9,9 +9,12 @@ import threading
 import time
 from collections.abc import Iterable
 from enum import StrEnum
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from .logs import Logger
+
+FINDINGS_MAX: Final = 32
+"""A schedule may use a new location each time. Beyond this number, the oldest findings are dropped."""
 
 
 class Check(StrEnum):
@@ -55,25 +58,30 @@ class HealthState:
         self.failed_comparison = ""
         """Why this replica's last periodic comparison has failed, for the next check; empty if it has not."""
         self.findings: tuple[Problem, ...] = ()
-        """What the last complete backup has reported, for the next check."""
+        """What the last complete backup at each location has reported, for the next check."""
         self._active: dict[tuple[Check, str], tuple[Problem, float]] = {}
         """The problems that were logged, and when each started."""
         self._lock = threading.Lock()
 
-    def record_findings(self, *, damaged_files: int, rehearsal_failed: bool, pin_mismatches: int) -> None:
-        """Replace the `findings`."""
-        found = []
+    def record_findings(
+        self, location: str, *, damaged_files: int, rehearsal_failed: bool, pin_mismatches: int
+    ) -> None:
+        """Replace the `findings` about the backup at ``location``, and those about pins, which every backup reports."""
+        found = [each for each in self.findings if each.check is not Check.PINS and each.subject != location]
         if damaged_files:
-            message = f"the backup has {damaged_files} damaged files that it cannot replace; its log names them"
-            found.append(Problem(Check.BACKUP_FILES, message))
+            message = (
+                f"the backup at {location} has {damaged_files} damaged files that it cannot replace; its log names them"
+            )
+            found.append(Problem(Check.BACKUP_FILES, message, subject=location))
         if rehearsal_failed:
-            found.append(Problem(Check.REHEARSAL, "the last `synod restore --rehearse` has failed"))
+            message = f"the last `synod restore --rehearse` of {location} has failed"
+            found.append(Problem(Check.REHEARSAL, message, subject=location))
         if pin_mismatches:
             message = (
                 f"{pin_mismatches} protected aliases or stages differ from their pins; the backup's log names them"
             )
             found.append(Problem(Check.PINS, message))
-        self.findings = tuple(found)
+        self.findings = tuple(found[-FINDINGS_MAX:])
 
     def why_not_ready(self, *, ignoring: Iterable[Check] = ()) -> str:
         """Return the messages of the blocking problems; empty if the replica is ready."""

@@ -315,14 +315,16 @@ class RecordBackupReply(_message.Message):
     def __init__(self) -> None: ...
 
 class RecordFindingsRequest(_message.Message):
-    __slots__ = ("damaged_files", "rehearsal_failed", "pin_mismatches")
+    __slots__ = ("damaged_files", "rehearsal_failed", "pin_mismatches", "location")
     DAMAGED_FILES_FIELD_NUMBER: _ClassVar[int]
     REHEARSAL_FAILED_FIELD_NUMBER: _ClassVar[int]
     PIN_MISMATCHES_FIELD_NUMBER: _ClassVar[int]
+    LOCATION_FIELD_NUMBER: _ClassVar[int]
     damaged_files: int
     rehearsal_failed: bool
     pin_mismatches: int
-    def __init__(self, damaged_files: _Optional[int] = ..., rehearsal_failed: bool = ..., pin_mismatches: _Optional[int] = ...) -> None: ...
+    location: str
+    def __init__(self, damaged_files: _Optional[int] = ..., rehearsal_failed: bool = ..., pin_mismatches: _Optional[int] = ..., location: _Optional[str] = ...) -> None: ...
 
 class RecordFindingsReply(_message.Message):
     __slots__ = ()

@@ -75,6 +75,28 @@ def test_a_backup_replaces_a_damaged_copy_or_reports_it_until_it_can(team):
     assert list(team.backups.glob("cluster/scrub/damaged/*")) == []
 
 
+def test_a_backup_ends_only_the_warning_about_its_own_location(team):
+    def expect_damaged(*locations):
+        def read():
+            (status,) = team.admin.store.status()
+            named = [re.search(r"(\w+)/ has 1 damaged files", warning) for warning in status.warnings]
+            return sorted(match[1] for match in named if match) == list(locations)
+
+        wait_until(read, f"the replica warns of {locations}")
+
+    first, second = team.backups / "first", team.backups / "second"
+    for team.backups in (first, second):
+        back_up(team)
+        damage(team.backups)
+    team.original.write_bytes(b"tampered")
+    for team.backups in (first, second):
+        back_up(team, status=1)
+    expect_damaged("first", "second")
+    team.original.write_bytes(WEIGHTS)
+    back_up(team)
+    expect_damaged("first")
+
+
 @pytest.mark.heavy
 def test_a_rehearsal_names_the_remedy_marks_the_copy_and_raises_a_warning_until_one_passes(team, monkeypatch):
     def refuse(*_):
