@@ -257,6 +257,9 @@ class AsyncLock(Contender):
     async def release(self) -> None:
         """Release the lock. Does not raise if it was lost; call `check` first to find out.
 
+        It does not wait for writes that you have not awaited. Those may take effect after the release, unless they
+        were made with `transaction`.
+
         After a cancellation, `Unavailable` or `MaybeCommitted`, the release continues in the background.
         """
         await self.leave()
