@@ -43,12 +43,12 @@ from bench.suites.topologies import on_topology
 from bench.targets import known_targets
 from bench.verdicts.summary import UNCHECKED, WRONG, summarize
 from bench.workloads.config import WorkloadError, available_workloads, load_workload
+from deploy.commands.signals import detach_terminal, stop_signals
 from deploy.drivers import DRIVERS
 from deploy.drivers.docker import DEFAULT_IMAGE
-from deploy.shaping import SHAPINGS
-from deploy.signals import detach_terminal, stop_signals
-from deploy.topology import TopologyError, load_topology
-from deploy.topology import available as available_topologies
+from deploy.emulation.topology import TopologyError, load_topology
+from deploy.emulation.topology import available as available_topologies
+from deploy.local_cluster.shaping import SHAPINGS
 from replica.cli.arguments import Duration, NumberRange, OutputPath, combine_options
 from replica.cli.lazy import LazyGroup
 from replica.consensus.registry import available as available_protocols

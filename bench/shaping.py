@@ -29,7 +29,7 @@ from urllib.parse import parse_qs, quote, unquote, urlencode
 
 from msgspec.structs import replace
 
-from deploy.topology import OneWayLink, Topology, TopologyError, load_topology
+from deploy.emulation.topology import OneWayLink, Topology, TopologyError, load_topology
 from replica.client.errors import InvalidArgument
 from replica.client.port import ClientStream, PortOptions, StreamLost
 from replica.client.transport.grpc import GrpcPort

@@ -6,6 +6,6 @@ pauses them in one kind of environment. This package may import `replica`, but n
 
 import replica  # noqa: F401 - its import hooks must be in place before any module of this package loads
 from deploy.cluster import Cluster, ClusterError
-from deploy.layout import ClusterLayout, ReplicaLayout
+from deploy.configuration.layout import ClusterLayout, ReplicaLayout
 
 __all__ = ["Cluster", "ClusterError", "ClusterLayout", "ReplicaLayout"]

@@ -1,3 +1,26 @@
-"""Module paths of earlier releases that pickles refer to; see `replica.aliases`."""
+"""Module paths that earlier releases documented, or that their entry points or pickles name. See `replica.aliases`."""
 
-MOVED = {"deploy.described": "deploy.directory", "deploy.running": "deploy.supervisor"}
+MOVED = {
+    "deploy.admin": "deploy.administration.admin",
+    "deploy.certificates": "deploy.security.certificates",
+    "deploy.cli": "deploy.commands.cluster",
+    "deploy.demo_cli": "deploy.commands.demo",
+    "deploy.described": "deploy.local_cluster.directory",
+    "deploy.directory": "deploy.local_cluster.directory",
+    "deploy.hosts": "deploy.configuration.hosts",
+    "deploy.layout": "deploy.configuration.layout",
+    "deploy.member_cli": "deploy.commands.member",
+    "deploy.members": "deploy.administration.members",
+    "deploy.netem": "deploy.emulation.netem",
+    "deploy.node_config": "deploy.configuration.node_config",
+    "deploy.restore_cli": "deploy.commands.restore",
+    "deploy.retention_cli": "deploy.commands.retention",
+    "deploy.running": "deploy.local_cluster.supervisor",
+    "deploy.security_cli": "deploy.commands.security",
+    "deploy.shaping": "deploy.local_cluster.shaping",
+    "deploy.supervisor": "deploy.local_cluster.supervisor",
+    "deploy.top": "deploy.commands.top",
+    "deploy.topology": "deploy.emulation.topology",
+    "deploy.upgrade_cli": "deploy.commands.upgrade",
+    "deploy.verify_cli": "deploy.commands.verify",
+}

@@ -13,9 +13,15 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, Self
 
-from deploy import admin, etcd
-from deploy.claims import Claim, drop_abandoned_claim
-from deploy.directory import (
+from deploy.administration import admin, etcd
+from deploy.administration.members import POLL_S, ProtocolSwitch
+from deploy.configuration.hosts import load_hosts
+from deploy.configuration.layout import FILE_NAME, ClusterLayout, PlaceLayout, ReplicaLayout, load
+from deploy.drivers import find_driver, start_script
+from deploy.emulation.disk_faults import HUNG
+from deploy.emulation.topology import is_topology_file, load_topology
+from deploy.local_cluster.claims import Claim, drop_abandoned_claim
+from deploy.local_cluster.directory import (
     BASE_PORT,
     REPLICAS_MAX,
     ClusterDirectory,
@@ -24,17 +30,11 @@ from deploy.directory import (
     cluster_errors,
     place_replicas,
 )
-from deploy.disk_faults import HUNG
-from deploy.drivers import find_driver, start_script
-from deploy.etcd_reconfiguration import EtcdReconfigurer
-from deploy.hosts import load_hosts
-from deploy.layout import FILE_NAME, ClusterLayout, PlaceLayout, ReplicaLayout, load
-from deploy.members import POLL_S, ProtocolSwitch
-from deploy.network import ClusterNetwork
-from deploy.reconfiguration import Reconfigurer
-from deploy.shaping import LinkRoundTrip, parse_shaping
-from deploy.supervisor import READY_TIMEOUT_S, STOP_TIMEOUT_S, ReplicaStatus, Supervisor
-from deploy.topology import is_topology_file, load_topology
+from deploy.local_cluster.etcd_reconfiguration import EtcdReconfigurer
+from deploy.local_cluster.network import ClusterNetwork
+from deploy.local_cluster.reconfiguration import Reconfigurer
+from deploy.local_cluster.shaping import LinkRoundTrip, parse_shaping
+from deploy.local_cluster.supervisor import READY_TIMEOUT_S, STOP_TIMEOUT_S, ReplicaStatus, Supervisor
 from replica.cluster_directory import default_directory
 from replica.consensus.timing import require_overridable
 
@@ -94,10 +94,10 @@ class Cluster:
 
         ``base_port`` is the first client port (peer ports are 100 higher, metrics ports 200); 0 picks free ports.
         ``node`` holds further configuration fields for every replica. ``tls`` enables mutual TLS with a CA in the
-        directory. ``image`` is the container image, and ``shaping`` one of `deploy.shaping.SHAPINGS`.
+        directory. ``image`` is the container image, and ``shaping`` one of `deploy.local_cluster.shaping.SHAPINGS`.
 
-        ``hosts`` names a hosts file (`deploy.hosts`), which replaces ``driver`` and ``base_port``. The hosts must have
-        the image: see `deploy.host_setup.prepare`.
+        ``hosts`` names a hosts file (`deploy.configuration.hosts`), which replaces ``driver`` and ``base_port``.
+        The hosts must have the image: see `deploy.containers.host_setup.prepare`.
 
         With ``system="etcd"`` the replicas are etcd members, from ``etcd_image`` or else the ``PATH``, and ``options``
         are their flags. That is for benchmarks: there is no TLS, and only netem can shape the links.

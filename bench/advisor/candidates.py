@@ -12,7 +12,7 @@ import msgspec
 from bench.model.request_latency import configuration_of
 from bench.results import Scalar
 from bench.workloads.config import TRANSACTIONAL
-from deploy.topology import Topology
+from deploy.emulation.topology import Topology
 from replica.consensus.interface import (
     LEADER_REGION,
     ConfigurationError,

@@ -23,13 +23,20 @@ from bench.suites.config import ClusterShape, SuiteError
 from bench.targets.base import TargetUnavailable
 from bench.targets.clusters import check_driver
 from bench.workloads.config import WorkloadError
-from deploy.cli_options import cli_errors
+from deploy.commands.options import cli_errors
+from deploy.configuration.hosts import HostsError, HostsFile
+from deploy.containers.image import build_image, find_checkout
 from deploy.drivers import DriverError
 from deploy.drivers.docker import DEFAULT_IMAGE
 from deploy.drivers.engine import docker
-from deploy.hosts import HostsError, HostsFile
-from deploy.image import build_image, find_checkout
-from deploy.topology import Regions, Topology, TopologyError, format_topology, load_measured_sites, load_topology
+from deploy.emulation.topology import (
+    Regions,
+    Topology,
+    TopologyError,
+    format_topology,
+    load_measured_sites,
+    load_topology,
+)
 from replica.output import printable
 
 from .candidates import Candidate

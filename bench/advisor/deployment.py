@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 
 from bench.results import Scalar
-from deploy.cli_options import parse_option
+from deploy.commands.options import parse_option
 from replica.consensus.interface import LEADER_REGION, ConfigurationError, option_names, parse_options
 from replica.consensus.registry import find_protocol
 from replica.consensus.switching import why_not_switchable

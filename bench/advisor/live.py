@@ -10,8 +10,8 @@ from typing import Final
 
 import msgspec
 
-from deploy import admin
-from deploy.members import Members
+from deploy.administration import admin
+from deploy.administration.members import Members
 
 SAMPLES: Final = 5
 MEASURE_TIMEOUT_S: Final = 4.0

@@ -9,9 +9,9 @@ import msgspec
 from msgspec.structs import replace
 
 from bench.model import ModelError
-from deploy.host_setup import measure_round_trips
-from deploy.hosts import Host, load_hosts
-from deploy.topology import Regions, Topology
+from deploy.configuration.hosts import Host, load_hosts
+from deploy.containers.host_setup import measure_round_trips
+from deploy.emulation.topology import Regions, Topology
 
 from .live import LiveCluster, medians
 

@@ -13,8 +13,8 @@ from msgspec.structs import replace
 from bench.model import ModelError
 from bench.suites.faults import parse_scalar
 from bench.workloads.config import load_workload
-from deploy.cli_options import ClusterTarget
-from deploy.topology import Regions
+from deploy.commands.options import ClusterTarget
+from deploy.emulation.topology import Regions
 from replica.consensus.interface import LEADER_REGION, ConfigurationError
 from replica.consensus.registry import available, find_protocol
 

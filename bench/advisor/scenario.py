@@ -10,7 +10,7 @@ import msgspec
 
 from bench.model import ModelError
 from bench.workloads.config import Workload
-from deploy.topology import Topology
+from deploy.emulation.topology import Topology
 
 Purpose: TypeAlias = Literal["metadata", "etcd", "kv"]
 

@@ -26,7 +26,7 @@ def token_of(directory: Path) -> tuple[Path, str]:
     """Create a token file with one token, and return both."""
     from click.testing import CliRunner
 
-    from deploy.security_cli import token
+    from deploy.commands.security import token
 
     file = directory / "tokens.toml"
     made = CliRunner().invoke(token, [str(file), "--name", "load", "--role", "write", "--prefix", PREFIX])

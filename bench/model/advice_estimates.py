@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import msgspec
 
-from deploy.topology import Topology, load_topology
+from deploy.emulation.topology import Topology, load_topology
 
 from . import quorum_latency
 from .advice import Advice, extrapolations

@@ -8,7 +8,7 @@ from typing import Final
 import click
 from click.core import ParameterSource
 
-from deploy.cli_options import target_options
+from deploy.commands.options import target_options
 from deploy.drivers import DRIVERS
 from replica.cli.arguments import Duration, NumberRange, OutputPath, combine_options
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import msgspec
 
-from deploy.topology import Topology, load_topology
+from deploy.emulation.topology import Topology, load_topology
 
 from . import network_latency, queueing, quorum_latency
 from .errors import Saturated

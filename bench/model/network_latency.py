@@ -18,7 +18,7 @@ from collections.abc import Mapping
 
 import msgspec
 
-from deploy.topology import Topology
+from deploy.emulation.topology import Topology
 
 from .errors import ModelError, share
 from .quorum_latency import wan_ms

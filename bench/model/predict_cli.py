@@ -133,7 +133,7 @@ class _StudyCase(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def _study_round(case: _StudyCase) -> tuple[Round, list[NetworkTime]]:
-    from deploy.topology import load_topology
+    from deploy.emulation.topology import load_topology
 
     from . import quorum_latency
     from .network_latency import NetworkTime, network_ms
@@ -245,7 +245,7 @@ def _calibration(path: Path | None) -> Calibration:
 
 
 def _deployment(*, topology: str | None, workload: str | None, **fields: Any) -> Deployment:
-    from deploy.topology import load_topology
+    from deploy.emulation.topology import load_topology
 
     from .errors import share
     from .synod_model import Deployment

@@ -21,7 +21,7 @@ from typing import Final
 import msgspec
 import numpy as np
 
-from deploy.topology import Topology
+from deploy.emulation.topology import Topology
 from replica.client.session.routing import LINEARIZABLE_SHARE, is_clearly_nearer
 from replica.consensus.chain import ChainOptions
 from replica.consensus.interface import Configuration, Member, Options, ProtocolSpec, parse_options

@@ -48,7 +48,7 @@ from typing import Final
 import msgspec
 
 from bench.model.calibration import Calibration
-from deploy.topology import Topology
+from deploy.emulation.topology import Topology
 from replica.client.session.batching import FRAME_SPACING_S
 from replica.consensus.interface import ConfigurationError
 from replica.consensus.registry import find_protocol

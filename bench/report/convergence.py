@@ -18,7 +18,7 @@ from bench.model.network_latency import local_quorum_ms, zone_failures_of
 from bench.report.views import PointView
 from bench.results import Estimate, RunResult, Scalar, estimate
 from bench.results.inputs import topology_of
-from deploy.topology import Topology, TopologyError
+from deploy.emulation.topology import Topology, TopologyError
 
 EDGE_S: Final = 10.0
 """Length of the compared intervals at both ends of a run."""

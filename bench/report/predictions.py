@@ -23,7 +23,7 @@ from bench.model.synod_model import Deployment, PredictedPoint, closed_loop, ope
 from bench.report.views import LOAD_AXES, ExperimentView, PointView, Prediction, PredictionRow
 from bench.results import RunResult
 from bench.results.inputs import topology_of
-from deploy.topology import Topology, TopologyError
+from deploy.emulation.topology import Topology, TopologyError
 
 _PLAIN_KINDS: Final = frozenset({"read", "write"})
 

@@ -8,7 +8,7 @@ from typing import Final
 import msgspec
 
 from bench.results.records import RunResult
-from deploy.topology import Topology, TopologyError, load_topology
+from deploy.emulation.topology import Topology, TopologyError, load_topology
 
 INPUTS: Final = ("topology", "workload", "plugin", "faults", "hosts", "costs")
 CODE_INPUTS: Final = ("imports", "synod")

@@ -31,9 +31,10 @@ from prometheus_client.parser import text_string_to_metric_families
 from bench.model.request_latency import LatencyModel, Overheads, Traffic
 from bench.results import Resources, Stage
 from bench.runs.process_usage import MachineMeter
-from deploy import Cluster, admin, etcd
-from deploy.layout import ClusterLayout, ReplicaLayout
-from deploy.topology import Regions, Topology
+from deploy import Cluster
+from deploy.administration import admin, etcd
+from deploy.configuration.layout import ClusterLayout, ReplicaLayout
+from deploy.emulation.topology import Regions, Topology
 from replica.consensus.interface import Configuration, ConfigurationError, Member
 from replica.consensus.registry import find_protocol
 from replica.node.telemetry.stages import STAGES

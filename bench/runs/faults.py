@@ -24,8 +24,9 @@ import msgspec
 
 from bench.results import FaultEvent
 from bench.suites.faults import ON_DISKS, ON_LINKS, RECONFIGURATIONS, Fault, FaultError, parse_faults
-from deploy import Cluster, ClusterError, ClusterLayout, admin
-from deploy.topology import load_topology
+from deploy import Cluster, ClusterError, ClusterLayout
+from deploy.administration import admin
+from deploy.emulation.topology import load_topology
 from replica.threads import run_to_completion
 from replica.wire.v1 import admin_pb2
 

@@ -9,8 +9,8 @@ import msgspec
 
 from bench.suites.config import ClusterShape, Load, SuiteError
 from bench.targets import Target
-from deploy.hosts import HostsError, assign_regions, load_hosts, regions_of
-from deploy.topology import load_topology
+from deploy.configuration.hosts import HostsError, assign_regions, load_hosts, regions_of
+from deploy.emulation.topology import load_topology
 
 
 def refusal(target: Target, regions: Sequence[str]) -> str:

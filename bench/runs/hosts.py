@@ -13,12 +13,12 @@ from bench.runs.planning import Plan, SuitePlan
 from bench.suites.config import ClusterShape
 from bench.targets import Target, clusters, find_target
 from deploy import ClusterLayout
+from deploy.configuration.hosts import HostsError, load_hosts
+from deploy.containers.host_setup import inspect_engine, prepare
 from deploy.drivers import DriverError, find_driver
 from deploy.drivers.hosts import on_each
-from deploy.host_setup import inspect_engine, prepare
-from deploy.hosts import HostsError, load_hosts
-from deploy.shaping import ShapingError, why_no_netem
-from deploy.supervisor import SAVED_LOG_LINES
+from deploy.local_cluster.shaping import ShapingError, why_no_netem
+from deploy.local_cluster.supervisor import SAVED_LOG_LINES
 
 LOGS: Final = "logs"
 """Subdirectory of the results that holds the replicas' logs, by run."""

@@ -13,8 +13,8 @@ from bench.suites.faults import parse_faults
 from bench.targets import find_target
 from bench.targets.synod import SynodTarget
 from bench.workloads.config import workload_fields
-from deploy.hosts import load_hosts
-from deploy.topology import load_topology
+from deploy.configuration.hosts import load_hosts
+from deploy.emulation.topology import load_topology
 
 _CODE_NAMES: Final = {"imports": "a module that the plugin imports", "synod": "Synod's own code"}
 

@@ -27,10 +27,11 @@ import msgspec
 
 from bench.results import Link, Network
 from bench.shaping import shaped_port, shaped_url
-from deploy import Cluster, ClusterError, admin
+from deploy import Cluster, ClusterError
+from deploy.administration import admin
+from deploy.configuration.layout import ReplicaLayout
 from deploy.drivers import hosts
-from deploy.layout import ReplicaLayout
-from deploy.topology import Topology, is_topology_file, load_topology, resolve_topology
+from deploy.emulation.topology import Topology, is_topology_file, load_topology, resolve_topology
 from replica.client.port import ClientStream, Port, PortOptions, StreamLost
 from replica.client.transport.grpc import GrpcPort
 from replica.kv.batches import encode_operations

@@ -34,8 +34,8 @@ from bench.targets import Target, TargetError, TargetUnavailable, find_target
 from bench.workloads.calls import CALLS, WRITING_CALLS, needs_console
 from bench.workloads.config import Workload, WorkloadError, format_validation_error, load_workload
 from bench.workloads.distributions import check_sharing
-from deploy.hosts import HostsError, load_hosts, regions_of
-from deploy.topology import TopologyError, load_topology
+from deploy.configuration.hosts import HostsError, load_hosts, regions_of
+from deploy.emulation.topology import TopologyError, load_topology
 from replica.consensus.interface import LEADER_REGION
 from replica.extras import require
 

@@ -41,10 +41,11 @@ from bench.suites.config import Load, Suite, SuiteError
 from bench.suites.faults import FaultError, parse_faults
 from bench.targets import Target, TargetError, find_target
 from bench.workloads.config import Distribution
-from deploy import ClusterError, admin
-from deploy.hosts import HostsError
-from deploy.leftovers import remove_leftovers
-from deploy.topology import TopologyError
+from deploy import ClusterError
+from deploy.administration import admin
+from deploy.configuration.hosts import HostsError
+from deploy.emulation.topology import TopologyError
+from deploy.local_cluster.leftovers import remove_leftovers
 from replica.children import python_command
 from replica.client import SynodError
 from replica.threads import run_to_completion

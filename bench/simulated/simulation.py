@@ -28,7 +28,7 @@ from bench.suites.config import ClusterShape
 from bench.suites.faults import ON_DISKS, Fault
 from bench.verdicts.agreement import Contents, ReplicaDigest
 from bench.workloads.operations import OperationStream
-from deploy.topology import OneWayLink, Topology
+from deploy.emulation.topology import OneWayLink, Topology
 from replica.consensus.composition.preferred_leaders import HANDOVER_TIMEOUTS
 from replica.consensus.interface import Configuration, Member, PeerReset, ProtocolSpec, parse_options
 from replica.consensus.membership import with_checked_leader_region

@@ -29,7 +29,7 @@ from bench.results.histograms import average_ms
 from bench.study.commits import waited_ms
 from bench.study.config import BASE, CONFIGURATIONS, Published, Series, StudyFigure
 from bench.study.suite import experiment_name
-from deploy.topology import load_topology
+from deploy.emulation.topology import load_topology
 
 TOLERANCE: Final = 0.2
 """The relative difference up to which values agree."""

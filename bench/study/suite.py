@@ -16,7 +16,7 @@ from bench.simulated.costs import Costs
 from bench.study import commits
 from bench.study.config import BASE, Series, Setting, StudyFigure
 from bench.suites.config import SECONDS_MIN, ClusterShape, Suite, SuiteError, parse_suite
-from deploy.topology import load_topology
+from deploy.emulation.topology import load_topology
 from replica.consensus.interface import (
     Configuration,
     ConfigurationError,

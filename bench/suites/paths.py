@@ -6,7 +6,7 @@ import os
 from pathlib import Path
 from typing import Any, Final
 
-from deploy.topology import is_topology_file, split_selection
+from deploy.emulation.topology import is_topology_file, split_selection
 from replica.textfiles import is_toml_name
 
 FILE_FIELDS: Final = frozenset({"workload", "topology", "hosts", "protocol", "target"})

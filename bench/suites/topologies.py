@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from bench.suites.config import Experiment, SuiteError
-from deploy.topology import TopologyError, load_topology
+from deploy.emulation.topology import TopologyError, load_topology
 
 
 def on_topology(experiment: Experiment, name: str, leader: str | None) -> Experiment:

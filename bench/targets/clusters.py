@@ -11,13 +11,13 @@ from bench.suites.config import ClusterShape
 from bench.suites.faults import ON_DISKS
 from bench.targets.base import TargetError, TargetUnavailable
 from deploy import Cluster, ClusterError, ClusterLayout
-from deploy.disk_faults import unsupported_reason
+from deploy.configuration.hosts import load_hosts, regions_of
 from deploy.drivers import DriverError, find_driver
 from deploy.drivers.docker import DEFAULT_IMAGE, why_no_disk_faults
-from deploy.hosts import load_hosts, regions_of
-from deploy.shaping import ShapingError, why_no_netem
-from deploy.supervisor import STOP_TIMEOUT_S
-from deploy.topology import load_topology
+from deploy.emulation.disk_faults import unsupported_reason
+from deploy.emulation.topology import load_topology
+from deploy.local_cluster.shaping import ShapingError, why_no_netem
+from deploy.local_cluster.supervisor import STOP_TIMEOUT_S
 from replica.consensus.interface import LEADER_REGION
 
 POLL_S: Final = 0.1

@@ -23,9 +23,9 @@ from bench.targets import clusters
 from bench.targets.base import SYNOD_TUNING, Digests, Target, TargetError, TargetUnavailable
 from bench.workloads.config import METADATA_KINDS, Workload
 from deploy import Cluster, ClusterError
+from deploy.containers.etcd_image import build_etcd_image, image_version, installed_version
 from deploy.drivers import DriverError
 from deploy.drivers.docker import DEFAULT_IMAGE
-from deploy.etcd_image import build_etcd_image, image_version, installed_version
 from replica.wire.etcd import rpc_pb2 as etcd
 
 CALL_TIMEOUT_S: Final = 5.0

@@ -27,8 +27,8 @@ from bench.targets.base import SYNOD_TUNING, Digests, Target, TargetError, Targe
 from bench.targets.member_process import MemberProcess
 from bench.workloads.config import Workload
 from deploy import ClusterError, ClusterLayout
-from deploy.directory import absolute_name
-from deploy.layout import ReplicaLayout
+from deploy.configuration.layout import ReplicaLayout
+from deploy.local_cluster.directory import absolute_name
 from replica.kv.operations import AnyResult, Get
 
 FAULTS: Final = ("kill", "crash", "stop", "pause", "heal")

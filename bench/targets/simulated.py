@@ -21,7 +21,7 @@ from bench.targets.base import Digests, TargetError
 from bench.targets.synod import KEYS_MATCH, NO_KEYS, REGISTERS_COMPARED_MAX, SynodTarget
 from bench.verdicts.agreement import compare, describe_difference
 from bench.workloads.config import Workload
-from deploy.topology import load_topology
+from deploy.emulation.topology import load_topology
 from replica.consensus.interface import ConfigurationError
 from replica.simulation.environment.world import RunawayWorld
 

@@ -24,7 +24,8 @@ from bench.verdicts.agreement import (
     read_through,
 )
 from bench.workloads.config import TRANSACTIONAL, Workload
-from deploy import Cluster, ClusterError, admin
+from deploy import Cluster, ClusterError
+from deploy.administration import admin
 from deploy.drivers.docker import DEFAULT_IMAGE
 from replica import __version__
 from replica.client.port import StreamLost

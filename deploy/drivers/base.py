@@ -11,8 +11,8 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import ClassVar, Final
 
-from deploy import netem
-from deploy.layout import ClusterLayout, PlaceLayout, ReplicaLayout
+from deploy.configuration.layout import ClusterLayout, PlaceLayout, ReplicaLayout
+from deploy.emulation import netem
 
 HOST: Final = "127.0.0.1"
 PEER_PORT_OFFSET: Final = 100

@@ -26,14 +26,14 @@ from typing import Final
 
 import msgspec
 
-from deploy import etcd, user_protocol
-from deploy.disk_faults import set_sync_delay
-from deploy.drivers import start_script
+from deploy.administration import etcd
+from deploy.configuration.layout import ClusterLayout, PlaceLayout, ReplicaLayout
+from deploy.configuration.node_config import render
+from deploy.drivers import start_script, user_protocol
 from deploy.drivers.base import HOST, Driver, DriverError, routed_subnets
 from deploy.drivers.engine import docker, docker_command, run
-from deploy.layout import ClusterLayout, PlaceLayout, ReplicaLayout
-from deploy.node_config import render
-from deploy.topology import is_topology_file, split_selection
+from deploy.emulation.disk_faults import set_sync_delay
+from deploy.emulation.topology import is_topology_file, split_selection
 from replica.addresses import split_address
 from replica.consensus.registry import BUILT_IN
 

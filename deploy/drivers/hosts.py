@@ -1,4 +1,4 @@
-"""Deployment driver that runs replicas in containers on several hosts (`deploy.hosts`).
+"""Deployment driver that runs replicas in containers on several hosts (`deploy.configuration.hosts`).
 
 Every remote action is a ``docker --host ENDPOINT`` command. Nothing is installed on a host, and no path of this machine
 is mounted: files are copied into the containers.
@@ -22,15 +22,15 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, TypeVar
 
-from deploy import netem, user_protocol
+from deploy.configuration.hosts import Host
+from deploy.configuration.layout import ClusterLayout, PlaceLayout, ReplicaLayout
 from deploy.drivers import docker as local
-from deploy.drivers import start_script
+from deploy.drivers import start_script, user_protocol
 from deploy.drivers.base import METRICS_PORT_OFFSET, PEER_PORT_OFFSET, Driver, DriverError, EngineUnreachable
 from deploy.drivers.docker import CLIENT_PORT, METRICS_PORT, PEER_PORT, DockerDriver
 from deploy.drivers.engine import docker
-from deploy.hosts import Host
-from deploy.layout import ClusterLayout, PlaceLayout, ReplicaLayout
-from deploy.topology import format_topology, is_topology_file, load_topology
+from deploy.emulation import netem
+from deploy.emulation.topology import format_topology, is_topology_file, load_topology
 from replica.addresses import split_address
 
 T = TypeVar("T")

@@ -24,10 +24,10 @@ from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
+from deploy.configuration.layout import ClusterLayout, PlaceLayout, ReplicaLayout
 from deploy.drivers.base import Driver, DriverError
 from deploy.drivers.docker import CLIENT_PORT, METRICS_PORT, PEER_PORT, address_of, free_subnet
 from deploy.drivers.process import ProcessDriver
-from deploy.layout import ClusterLayout, PlaceLayout, ReplicaLayout
 from replica.children import python_command
 
 COMMAND_TIMEOUT_S: Final = 120.0

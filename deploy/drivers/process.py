@@ -15,10 +15,11 @@ import time
 from collections.abc import Callable, Collection
 from pathlib import Path
 
-from deploy import disk_faults, etcd
+from deploy.administration import etcd
+from deploy.configuration.layout import CERTIFICATES, ClusterLayout, ReplicaLayout
+from deploy.configuration.node_config import render
 from deploy.drivers.base import Driver, DriverError
-from deploy.layout import CERTIFICATES, ClusterLayout, ReplicaLayout
-from deploy.node_config import render
+from deploy.emulation import disk_faults
 from replica.children import python_command
 
 POLL_S = 0.02

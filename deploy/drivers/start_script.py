@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from deploy import netem
+from deploy.configuration.layout import ClusterLayout, PlaceLayout, ReplicaLayout
 from deploy.drivers.base import Driver
-from deploy.layout import ClusterLayout, PlaceLayout, ReplicaLayout
-from deploy.topology import load_topology
+from deploy.emulation import netem
+from deploy.emulation.topology import load_topology
 
 PATH: Final = "/etc/synod/start.sh"
 

@@ -38,7 +38,7 @@ def _complete_name(_ctx: click.Context, _param: click.Parameter, incomplete: str
 
 @click.group(
     cls=ProtocolGroup,
-    core={"switch": "deploy.protocol_cli:switch"},
+    core={"switch": "deploy.commands.protocol:switch"},
     invoke_without_command=True,
     subcommand_metavar="| switch ...",
 )

@@ -29,12 +29,14 @@ from pathlib import Path
 import msgspec
 import tomli_w
 
-import deploy.supervisor
-from deploy import Cluster, netem, shaping
+import deploy.local_cluster.supervisor
+from deploy import Cluster
+from deploy.configuration.layout import PlaceLayout
 from deploy.drivers.docker import place_address
 from deploy.drivers.namespace import NamespaceDriver
-from deploy.layout import PlaceLayout
-from deploy.topology import load_topology
+from deploy.emulation import netem
+from deploy.emulation.topology import load_topology
+from deploy.local_cluster import shaping
 from tests.faults.guest_cluster import READY_TIMEOUT_S, SLOW_MACHINE, report
 
 DIRECTORY = Path("/data/cluster")
@@ -230,5 +232,5 @@ def report_leftovers() -> None:
 if __name__ == "__main__":
     for module in MODULES:
         subprocess.run(["modprobe", module], check=True)
-    deploy.supervisor.POLL_S = POLL_S
+    deploy.local_cluster.supervisor.POLL_S = POLL_S
     {"links": links, "cluster": measure_cluster, "benchmark": benchmark, "compare": compare}[sys.argv[1]](sys.argv[2])

@@ -13,7 +13,8 @@ import pytest
 from click.testing import CliRunner
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
-from deploy import Cluster, ClusterError, admin
+from deploy import Cluster, ClusterError
+from deploy.administration import admin
 from replica.cli import main
 from replica.client import connect
 from replica.kv.layout import HISTORY, prefix_of

@@ -9,9 +9,10 @@ import pytest
 import tomli_w
 from click.testing import CliRunner
 
-from deploy import Cluster, ClusterError, admin
-from deploy.node_config import render
-from deploy.upgrade_cli import upgrade
+from deploy import Cluster, ClusterError
+from deploy.administration import admin
+from deploy.commands.upgrade import upgrade
+from deploy.configuration.node_config import render
 from replica.cli import main
 from replica.client import PermissionDenied, Unauthenticated, Unsupported, connect
 from replica.client.auth import SignIns

@@ -14,7 +14,8 @@ from pathlib import Path
 import pytest
 
 from bench.load.increments import Audit, Outcome, audit
-from deploy import Cluster, admin
+from deploy import Cluster
+from deploy.administration import admin
 from replica.client import connect_async
 from tests.faults import guest_cluster
 from tests.support.load import IncrementClient

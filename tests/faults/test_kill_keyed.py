@@ -24,8 +24,9 @@ from pathlib import Path
 
 import pytest
 
-from deploy import Cluster, admin
-from deploy.top import counters_of
+from deploy import Cluster
+from deploy.administration import admin
+from deploy.commands.top import counters_of
 from replica.client import AsyncStore, Indefinite, NotCommitted, connect_async
 from replica.consensus.registry import find_protocol
 from replica.kv.operations import Get, Got, Put

@@ -13,7 +13,8 @@ import grpc
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from deploy import Cluster, admin
+from deploy import Cluster
+from deploy.administration import admin
 from replica.client import InvalidArgument, connect_async
 from replica.kv.operations import prefix_end
 from replica.wire.etcd import rpc_pb2 as pb

@@ -8,8 +8,9 @@ import time
 
 import pytest
 
-from deploy import Cluster, admin
-from deploy.top import counters_of
+from deploy import Cluster
+from deploy.administration import admin
+from deploy.commands.top import counters_of
 from replica.rpc import Channel, RpcError
 from replica.verification import Verdict, check
 from tests.faults.test_kill_keyed import KEYS, Load

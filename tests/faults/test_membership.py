@@ -10,7 +10,8 @@ from typing import Any
 import pytest
 
 from bench.load.increments import audit
-from deploy import Cluster, admin
+from deploy import Cluster
+from deploy.administration import admin
 from replica.client import connect_async
 from replica.verification import Verdict, check
 from tests.faults.test_kill import digests_at_one_position

@@ -4,7 +4,8 @@ import asyncio
 
 import pytest
 
-from deploy import Cluster, ClusterError, admin
+from deploy import Cluster, ClusterError
+from deploy.administration import admin
 from replica.client import TooLarge, connect
 from replica.consensus.registry import find_protocol
 from replica.kv.features import BASE_KEY_BYTES_MAX, BASE_VALUE_BYTES_MAX, SUPPORTED_LEVEL

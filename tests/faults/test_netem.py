@@ -13,7 +13,7 @@ from click.testing import CliRunner
 
 from bench.cli import bench
 from bench.results import merged_latencies, percentile_ms, read_results
-from deploy.topology import Topology, load_topology
+from deploy.emulation.topology import Topology, load_topology
 from tests.faults.guest_network import LEADER, TOLERANCE
 from tests.support.emulator import Disk, Emulator, MachineEnded
 

@@ -6,8 +6,9 @@ import random
 import pytest
 
 from bench.load.increments import audit
-from deploy import Cluster, admin
-from deploy.members import Members
+from deploy import Cluster
+from deploy.administration import admin
+from deploy.administration.members import Members
 from replica.client import connect_async
 from replica.verification import Verdict, check
 from tests.faults.test_kill_keyed import WORKERS, Load

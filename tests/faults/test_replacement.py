@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 
 from bench.load.increments import Audit, Outcome, audit
-from deploy import Cluster, ClusterError, admin
+from deploy import Cluster, ClusterError
+from deploy.administration import admin
 from replica.client import connect_async
 from tests.faults.test_kill import digests_at_one_position
 from tests.support.load import IncrementClient

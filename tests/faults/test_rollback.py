@@ -14,8 +14,9 @@ from pathlib import Path
 
 import pytest
 
-from deploy import Cluster, ClusterError, admin
-from deploy.top import counters_of
+from deploy import Cluster, ClusterError
+from deploy.administration import admin
+from deploy.commands.top import counters_of
 from replica.client import connect
 from replica.consensus.registry import find_protocol
 from tests.support.clusters import wait_caught_up, wait_for_leader

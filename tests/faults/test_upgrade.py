@@ -18,8 +18,9 @@ from pathlib import Path
 import pytest
 
 from bench.load.increments import audit
-from deploy import Cluster, ClusterError, admin, etcd
-from deploy.top import counters_of
+from deploy import Cluster, ClusterError
+from deploy.administration import admin, etcd
+from deploy.commands.top import counters_of
 from replica.client import connect, connect_async
 from replica.kv.features import SUPPORTED_LEVEL
 from replica.metadata import Metadata

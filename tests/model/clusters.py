@@ -5,7 +5,7 @@ import random
 import threading
 
 import deploy
-from deploy import admin
+from deploy.administration import admin
 from replica.client import Options, Store, connect, connect_async
 from replica.node.embedded import memory_port
 from replica.wire.v1 import admin_pb2

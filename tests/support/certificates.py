@@ -1,11 +1,11 @@
-"""Certificates that `deploy.certificates` does not issue: out of date, or of an intermediate CA."""
+"""Certificates that `deploy.security.certificates` does not issue: out of date, or of an intermediate CA."""
 
 from datetime import UTC, datetime, timedelta
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
-from deploy.certificates import CertificateAuthority
+from deploy.security.certificates import CertificateAuthority
 
 
 def redate(path, first_day, last_day):

@@ -11,8 +11,8 @@ import time
 
 import pytest
 
+from deploy.containers.image import EXTRAS, SOURCES
 from deploy.drivers.base import free_ports
-from deploy.image import EXTRAS, SOURCES
 from tests.support.containers import PROJECT, collect_wheels, engine, image_skip_reason
 
 TIMEOUT_S = 300.0

@@ -9,7 +9,7 @@ import sys
 import tomllib
 from pathlib import Path
 
-from deploy.image import EXTRAS, build_image
+from deploy.containers.image import EXTRAS, build_image
 
 __all__ = [
     "BASE",

@@ -4,7 +4,8 @@ from contextlib import contextmanager
 
 import pytest
 
-from deploy import Cluster, disk_faults
+from deploy import Cluster
+from deploy.emulation import disk_faults
 
 
 def require_disk_faults():

@@ -18,11 +18,11 @@ from pathlib import Path
 
 import tomli_w
 
+from deploy.configuration.layout import ClusterLayout, PlaceLayout
 from deploy.drivers import DriverError
 from deploy.drivers.docker import place_address
 from deploy.drivers.engine import docker
 from deploy.drivers.namespace import NamespaceDriver
-from deploy.layout import ClusterLayout, PlaceLayout
 from tests.support.containers import namespaces_skip_reason
 
 CLOCK_OFFSETS_S = {"ohio": 100_000, "virginia": 0, "california": 7}

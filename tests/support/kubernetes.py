@@ -23,8 +23,8 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from deploy.certificates import CertificateAuthority
 from deploy.drivers.base import free_ports
+from deploy.security.certificates import CertificateAuthority
 from replica.rpc import TlsFiles
 
 needs_kubernetes = pytest.mark.skipif(

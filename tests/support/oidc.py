@@ -18,7 +18,7 @@ from joserfc import jwt
 from joserfc.jwk import RSAKey
 from werkzeug.serving import WSGIRequestHandler, make_server
 
-from deploy.certificates import CertificateAuthority
+from deploy.security.certificates import CertificateAuthority
 
 with warnings.catch_warnings(action="ignore"):  # it uses deprecated parts of Authlib
     import oidc_provider_mock

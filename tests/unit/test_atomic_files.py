@@ -9,7 +9,7 @@ from contextlib import nullcontext
 import pytest
 from click.testing import CliRunner
 
-from deploy.security_cli import token
+from deploy.commands.security import token
 from replica import atomic_files
 from replica.atomic_files import AtomicFile, write_atomically, write_locked
 from replica.metadata.transfer.files import exported_to

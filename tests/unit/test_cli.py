@@ -10,7 +10,7 @@ from click.shell_completion import ShellComplete
 from click.testing import CliRunner
 
 import replica
-from deploy.verify_cli import _summary
+from deploy.commands.verify import _summary
 from replica.cli import CORE_COMMANDS, main
 from replica.cli.lazy import DEBUG_VARIABLE, LazyGroup
 from replica.wire.v1.admin_pb2 import VerifiedReplica, VerifyReply
@@ -149,8 +149,8 @@ def test_a_wrong_directory_gets_no_advice_to_format_it(tmp_path, arguments):
 
 
 def test_verify_reports_that_no_replica_answers(monkeypatch):
-    monkeypatch.setattr("deploy.verify_cli.LEADER_TIMEOUT_S", 0)
-    monkeypatch.setattr("deploy.members.Members.statuses", lambda _members: {})
+    monkeypatch.setattr("deploy.commands.verify.LEADER_TIMEOUT_S", 0)
+    monkeypatch.setattr("deploy.administration.members.Members.statuses", lambda _members: {})
     result = CliRunner().invoke(main, ["verify", "--endpoints", "127.0.0.1:20001"])
     assert result.exit_code == 1
     assert "no replica answers" in result.stderr

@@ -35,7 +35,7 @@ COMMANDS = {
 """The extra of a command or group, and the page that names it. All other commands need none."""
 
 FEATURES = {
-    "deploy.certificates:CertificateAuthority": ("certs", "security"),
+    "deploy.security.certificates:CertificateAuthority": ("certs", "security"),
     "replica.console.artifacts.s3:": ("data", "datasets"),
     "replica.console.pages.data:_read_data": ("data", "explore-data"),
     "replica.console.identity_provider:": ("oidc", "single-sign-on"),

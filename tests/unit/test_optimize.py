@@ -86,7 +86,7 @@ def test_a_side_effect_is_found(condition):
 
 
 def test_commands_have_help():
-    from deploy.security_cli import token
+    from deploy.commands.security import token
     from replica.cli import main
 
     assert main.help

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from bench.targets import find_target
-from deploy.user_protocol import protocol_files
+from deploy.drivers.user_protocol import protocol_files
 from replica.consensus.interface import ConfigurationError
 from replica.consensus.registry import find_protocol
 from replica.plugin_files import import_file, neighbours_of

@@ -8,9 +8,9 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from deploy.certificates import CertificateAuthority, CertificateError
 from deploy.cluster import Cluster
-from deploy.topology import load_topology
+from deploy.emulation.topology import load_topology
+from deploy.security.certificates import CertificateAuthority, CertificateError
 from replica.cli import main
 from replica.console import Settings
 from replica.extras import install_command

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from deploy import layout
-from deploy.topology import TopologyError, load_topology
+from deploy.configuration import layout
+from deploy.emulation.topology import TopologyError, load_topology
 from replica.cli import main
 from replica.client import InvalidArgument
 from replica.client.transport.addresses import Addresses

@@ -25,7 +25,8 @@ from bench.micro.micro_metadata.paced_calls import call_api
 from bench.micro.micro_metadata.scale import log
 from bench.micro.micro_metadata.upkeep_load import SAMPLE_INTERVAL_S, LiveLoad, StepReport, heap_mb
 from bench.micro.scale import disk_usage
-from deploy import Cluster, ClusterError, admin
+from deploy import Cluster, ClusterError
+from deploy.administration import admin
 from replica.children import python_command
 from replica.client import Store, SynodError, connect
 from replica.kv.retention import DEFAULT_KEEP_S

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 from functools import partial
 from types import SimpleNamespace
 
-from deploy.certificates import CertificateAuthority
+from deploy.security.certificates import CertificateAuthority
 from replica.client import Unauthenticated, connect_async
 from replica.passwords import password_token
 from replica.teams import maintainer_role, protected_keys, team_keys

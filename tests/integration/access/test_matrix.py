@@ -12,7 +12,7 @@ import pytest
 from google.protobuf.empty_pb2 import Empty
 from google.protobuf.json_format import MessageToDict
 
-from deploy.certificates import CertificateAuthority
+from deploy.security.certificates import CertificateAuthority
 from replica.client import LeaseExists, PermissionDenied, SynodError, Unauthenticated, Unavailable, connect_async
 from replica.console import Settings, create_app, live_updates
 from replica.console.artifacts.root import ArtifactRoot

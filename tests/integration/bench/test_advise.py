@@ -8,7 +8,7 @@ from click.testing import CliRunner
 
 import synod
 from deploy import Cluster
-from deploy.members import Members
+from deploy.administration.members import Members
 from replica.cli import main
 
 pytestmark = pytest.mark.timeout(900)

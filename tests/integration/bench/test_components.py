@@ -9,8 +9,9 @@ import pytest
 from bench.runs.attribution import Observer
 from bench.runs.faults import make_timeline
 from bench.runs.networks import Shaper
-from deploy import Cluster, admin
-from deploy.topology import load_topology
+from deploy import Cluster
+from deploy.administration import admin
+from deploy.emulation.topology import load_topology
 from replica.client import connect_async
 from tests.support.nodes import eventually
 from tests.support.peers import BUSY_MACHINE_TIMEOUTS

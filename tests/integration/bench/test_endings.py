@@ -19,9 +19,9 @@ import pytest
 from bench.cli import INTERRUPTED
 from bench.results import read_results
 from deploy import Cluster
+from deploy.configuration.layout import FILE_NAME, load
 from deploy.drivers.docker import LABEL
-from deploy.layout import FILE_NAME, load
-from deploy.leftovers import remove_leftovers
+from deploy.local_cluster.leftovers import remove_leftovers
 from replica.children import python_command
 from replica.threads import run_to_completion
 from tests.support.containers import engine

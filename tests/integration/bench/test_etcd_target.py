@@ -10,7 +10,8 @@ from click.testing import CliRunner
 
 from bench.cli import bench
 from bench.results import read_results
-from deploy import Cluster, etcd
+from deploy import Cluster
+from deploy.administration import etcd
 from deploy.drivers.docker import LABEL
 from tests.support.containers import engine, namespaces_skip_reason
 

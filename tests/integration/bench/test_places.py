@@ -15,7 +15,7 @@ from bench.results import RunResult, read_results
 from bench.targets import synod
 from deploy import Cluster
 from deploy.drivers.docker import LABEL
-from deploy.topology import load_topology
+from deploy.emulation.topology import load_topology
 from tests.support.containers import engine, namespaces_skip_reason
 
 

@@ -10,7 +10,8 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
-from deploy import Cluster, node_config
+from deploy import Cluster
+from deploy.configuration import node_config
 from deploy.drivers import process
 from replica.cli import main
 from replica.client import connect, connect_async

@@ -7,7 +7,7 @@ from contextlib import nullcontext
 import pytest
 
 from deploy import Cluster
-from deploy.certificates import CertificateAuthority
+from deploy.security.certificates import CertificateAuthority
 from replica.client import connect, connect_async
 from replica.client.session.connection import Connection
 from replica.rpc import Channel

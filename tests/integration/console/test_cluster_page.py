@@ -4,7 +4,7 @@ import asyncio
 
 import httpx
 
-from deploy.members import Members
+from deploy.administration.members import Members
 from replica.console import Settings, create_app
 from tests.support.nodes import nodes
 

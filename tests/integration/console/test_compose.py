@@ -11,7 +11,7 @@ import subprocess
 import httpx
 import pytest
 
-from deploy.members import Members
+from deploy.administration.members import Members
 from replica.client import SynodError, connect
 from tests.support.compose import TIMEOUT_S, Project, compose_program, copy_checkout, removing
 from tests.support.docs import shell_blocks

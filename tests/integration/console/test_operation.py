@@ -12,7 +12,7 @@ import httpx
 import pytest
 from prometheus_client import generate_latest
 
-from deploy.certificates import CertificateAuthority
+from deploy.security.certificates import CertificateAuthority
 from replica.datasets.content import Unavailable
 from tests.integration.access.support import console_client, post_form
 from tests.support.mlflow import console_process

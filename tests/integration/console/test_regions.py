@@ -11,7 +11,7 @@ from itertools import count
 import httpx
 import pytest
 
-from deploy import admin
+from deploy.administration import admin
 from replica.client import AsyncStore, Options, connect_async
 from replica.console import Settings, create_app
 from replica.node.startup import format_data_directory

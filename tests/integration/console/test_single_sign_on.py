@@ -12,8 +12,8 @@ import pytest
 import uvicorn
 from starlette.requests import Request
 
-from deploy.certificates import CertificateAuthority
 from deploy.drivers.base import free_ports
+from deploy.security.certificates import CertificateAuthority
 from replica.client.artifact_roots import RootRecord, write_root
 from tests.integration.access.accounts import access_of, company, paste
 from tests.integration.console.support import BROWSER_MARKS, Browser, open_chromium

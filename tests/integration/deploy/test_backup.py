@@ -11,7 +11,7 @@ import pytest
 from click.testing import CliRunner
 
 from deploy import Cluster, ClusterError
-from deploy.restore_cli import restore_cluster
+from deploy.commands.restore import restore_cluster
 from replica.cli import main
 from replica.client import Put, connect
 from tests.support.load import IncrementClient

@@ -11,8 +11,9 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
-from deploy import Cluster, ClusterError, admin
-from deploy.layout import save
+from deploy import Cluster, ClusterError
+from deploy.administration import admin
+from deploy.configuration.layout import save
 from replica.cli import main
 from replica.client import connect
 from tests.support.trainings import wait_until

@@ -6,7 +6,8 @@ import sys
 
 import pytest
 
-from deploy import Cluster, ClusterError, disk_faults
+from deploy import Cluster, ClusterError
+from deploy.emulation import disk_faults
 from replica.client import SynodError, connect
 from tests.support.disk_faults import cluster_with_disk_faults, require_disk_faults
 

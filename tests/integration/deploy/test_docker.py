@@ -18,7 +18,7 @@ import grpc
 import pytest
 import yaml
 
-from deploy.image import build_image
+from deploy.containers.image import build_image
 from replica.client import connect
 from replica.wire.etcd import rpc_pb2 as pb
 from tests.support.compose import TIMEOUT_S, Project, compose_program, copy_checkout, removing

@@ -13,7 +13,8 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
-from deploy import Cluster, ClusterError, admin
+from deploy import Cluster, ClusterError
+from deploy.administration import admin
 from deploy.drivers.docker import LABEL, why_no_disk_faults
 from replica.children import python_command
 from replica.cli import main
@@ -162,8 +163,8 @@ class TestContainers:
         self, image: str, folder: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         # A route stands in for netem, which this kernel may lack. It needs the same privilege, and is lost as well.
-        monkeypatch.setattr("deploy.netem.probe_script", lambda: "true")
-        monkeypatch.setattr("deploy.netem.shape_script", lambda *_: "ip route add blackhole 192.0.2.1")
+        monkeypatch.setattr("deploy.emulation.netem.probe_script", lambda: "true")
+        monkeypatch.setattr("deploy.emulation.netem.shape_script", lambda *_: "ip route add blackhole 192.0.2.1")
         cluster = Cluster.create(folder, replicas=1, driver="docker", image=image, topology="wan3", base_port=0)
         cluster.up(timeout_s=180.0)
         container = cluster.layout.replica(1).unit

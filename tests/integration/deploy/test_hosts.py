@@ -17,10 +17,12 @@ from click.testing import CliRunner, Result
 from bench.load.generator_pool import GeneratorPool
 from bench.results import read_results
 from bench.verdicts.summary import WRONG
-from deploy import Cluster, etcd_image, netem
-from deploy.claims import Claim
+from deploy import Cluster
+from deploy.containers import etcd_image
 from deploy.drivers import find_driver
-from deploy.topology import load_topology
+from deploy.emulation import netem
+from deploy.emulation.topology import load_topology
+from deploy.local_cluster.claims import Claim
 from replica.cli import main
 from replica.client import connect
 from tests.support.hosts import CLOCK_OFFSETS_S, Hosts, hosts_skip_reason, running_hosts

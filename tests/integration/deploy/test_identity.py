@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from deploy import Cluster
-from deploy.restore_cli import restore_cluster
+from deploy.commands.restore import restore_cluster
 from replica.client import Compacted, Store, connect
 from replica.kv.history_origin import REVISION_GAP
 from tests.faults.test_kill import digests_at_one_position

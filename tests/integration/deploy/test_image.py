@@ -8,7 +8,7 @@ import tomllib
 
 import pytest
 
-from deploy.image import EXTRAS, SOURCES
+from deploy.containers.image import EXTRAS, SOURCES
 from tests.support.containers import PROJECT, PYTHON, collect_wheels, engine, image_skip_reason
 
 PIP = [sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check"]

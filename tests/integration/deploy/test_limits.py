@@ -5,8 +5,9 @@ import random
 
 import pytest
 
-from deploy import Cluster, admin
-from deploy.restore_cli import restore_cluster
+from deploy import Cluster
+from deploy.administration import admin
+from deploy.commands.restore import restore_cluster
 from replica.client import TooLarge, connect, connect_async
 from replica.consensus.registry import available, find_protocol
 from replica.kv.operations import KEY_BYTES_MAX, VALUE_BYTES_MAX

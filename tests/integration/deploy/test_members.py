@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
-from deploy import Cluster, ClusterError, admin
+from deploy import Cluster, ClusterError
+from deploy.administration import admin
 from deploy.health import serving
 from replica.cli import main
 from replica.client import connect

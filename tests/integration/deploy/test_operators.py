@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
-from deploy import admin
+from deploy.administration import admin
+from deploy.administration.members import Members
 from deploy.health import serving
-from deploy.members import Members
 from replica.cli import main
 from replica.client import connect
 from replica.wire.v1 import admin_pb2

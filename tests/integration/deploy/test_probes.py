@@ -8,7 +8,7 @@ import yaml
 from click.testing import CliRunner
 
 from deploy import health
-from deploy.certificates import CertificateAuthority
+from deploy.security.certificates import CertificateAuthority
 from replica.cli import main
 from replica.node.availability import Condition
 from tests.integration.node.test_conformance import http_get

@@ -3,8 +3,8 @@
 import pytest
 
 from deploy import Cluster
-from deploy.directory import ClusterError
-from deploy.members import Members
+from deploy.administration.members import Members
+from deploy.local_cluster.directory import ClusterError
 from replica.client import connect
 
 pytestmark = pytest.mark.slow

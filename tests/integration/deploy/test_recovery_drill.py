@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import tomli_w
 
-from deploy.certificates import CertificateAuthority
+from deploy.security.certificates import CertificateAuthority
 from replica.client import MaybeCommitted, connect_async
 from replica.client.errors import PermissionDenied, Unauthenticated
 from tests.support.containers import PROJECT, namespaces_skip_reason

@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from deploy import Cluster, admin
+from deploy import Cluster
+from deploy.administration import admin
 from replica.backup.online import merge_newest
 from replica.backup.retention import next_backup, prune
 from replica.cli import main

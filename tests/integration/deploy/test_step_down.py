@@ -7,8 +7,9 @@ from contextlib import contextmanager, suppress
 
 import pytest
 
-from deploy import Cluster, ClusterError, admin
-from deploy.disk_faults import HUNG
+from deploy import Cluster, ClusterError
+from deploy.administration import admin
+from deploy.emulation.disk_faults import HUNG
 from replica.client import connect
 from tests.support.disk_faults import cluster_with_disk_faults
 from tests.support.releases import LAST_AT_LEVEL_2, released_sources

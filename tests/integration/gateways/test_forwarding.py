@@ -6,7 +6,7 @@ import ssl
 import httpx
 import pytest
 
-from deploy.certificates import CertificateAuthority
+from deploy.security.certificates import CertificateAuthority
 from replica.client import PermissionDenied, connect_async
 from replica.rpc import Channel, RpcError, Status, TlsFiles
 from replica.transport import LinkFault

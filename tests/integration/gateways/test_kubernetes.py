@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
-from deploy.certificates import CertificateAuthority
 from deploy.cluster import Cluster
+from deploy.security.certificates import CertificateAuthority
 from replica.rpc import Channel, RpcError, TlsFiles
 from replica.wire.etcd import rpc_pb2 as pb
 from tests.support.clusters import wait_for_all, wait_for_leader

@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from deploy import Cluster, admin
+from deploy import Cluster
+from deploy.administration import admin
 from replica.rpc import Channel, RpcError, Status
 from tests.integration.gateways.test_gateway import get
 from tests.integration.gateways.test_single_key import swap

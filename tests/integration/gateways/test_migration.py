@@ -7,8 +7,8 @@ import subprocess
 
 import pytest
 
-from deploy.certificates import CertificateAuthority
 from deploy.drivers.base import free_ports
+from deploy.security.certificates import CertificateAuthority
 from replica.client import connect_async
 from replica.gateways.etcd.migration import Etcd, MigrationError, Synod, migrate, move
 from replica.kv.auth.records import Permission, User

@@ -11,8 +11,8 @@ import pytest
 from click.testing import CliRunner
 from prometheus_client.parser import text_string_to_metric_families
 
-from deploy.member_cli import member
-from deploy.security_cli import token
+from deploy.commands.member import member
+from deploy.commands.security import token
 from replica import __version__
 from replica.client.errors import Unavailable
 from replica.gateways.etcd.metrics import EtcdMetrics

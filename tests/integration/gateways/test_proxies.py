@@ -10,7 +10,7 @@ import subprocess
 import httpx
 import pytest
 
-from deploy.certificates import CertificateAuthority
+from deploy.security.certificates import CertificateAuthority
 from replica.client import connect_async
 from replica.rpc import Channel
 from replica.rpc.frames import MESSAGE_PREFIX

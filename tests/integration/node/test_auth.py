@@ -11,7 +11,7 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
-from deploy.certificates import CertificateAuthority
+from deploy.security.certificates import CertificateAuthority
 from replica.cli import main
 from replica.client import MaybeCommitted, PermissionDenied, Unauthenticated, Unsupported, connect_async
 from replica.kv import operations as kv

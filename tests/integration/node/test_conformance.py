@@ -9,7 +9,7 @@ import urllib.request
 
 import pytest
 
-from deploy.top import counters_of
+from deploy.commands.top import counters_of
 from replica.client import SynodError, connect_async
 from replica.consensus.registry import available, find_protocol
 from replica.kv import operations as kv

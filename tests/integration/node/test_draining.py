@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from click.testing import CliRunner
 
-from deploy.member_cli import drain
+from deploy.commands.member import drain
 from replica.client import connect_async
 from replica.consensus.leader.check_quorum import QuorumMonitor
 from replica.node.availability import Condition

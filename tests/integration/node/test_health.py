@@ -10,9 +10,9 @@ from click.testing import CliRunner
 from structlog.testing import CapturingLogger
 
 from deploy import Cluster
-from deploy.certificates import CertificateAuthority
-from deploy.disk_faults import unsupported_reason
+from deploy.emulation.disk_faults import unsupported_reason
 from deploy.health import serving
+from deploy.security.certificates import CertificateAuthority
 from replica.cli import main
 from replica.client import connect_async
 from replica.console.pages.cluster import problems

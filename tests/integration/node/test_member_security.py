@@ -4,7 +4,7 @@ import shlex
 
 import pytest
 
-from deploy.certificates import CertificateAuthority
+from deploy.security.certificates import CertificateAuthority
 from replica.cli.serve import read_config, serve
 from replica.client import connect_async
 from replica.gateways import make_gateway

@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from deploy import Cluster, admin
+from deploy import Cluster
+from deploy.administration import admin
 from replica.client import connect, connect_async
 from replica.consensus.registry import BUILT_IN
 from tests.support.disk_faults import cluster_with_disk_faults

@@ -9,7 +9,7 @@ import pytest
 from click.testing import CliRunner
 
 import replica.node.peers.protocols
-from deploy.members import ChangeRejected, Members
+from deploy.administration.members import ChangeRejected, Members
 from replica.cli import main
 from replica.client import Unsupported, connect_async
 from replica.consensus.registry import BUILT_IN, available, find_protocol

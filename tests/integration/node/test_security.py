@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from deploy import admin
-from deploy.certificates import CertificateAuthority, CertificateFiles
+from deploy.administration import admin
+from deploy.security.certificates import CertificateAuthority, CertificateFiles
 from replica.client import AsyncStore, MaybeCommitted, PermissionDenied, SynodError, Unauthenticated, connect_async
 from replica.node.clients.access import hash_token
 from replica.node.errors import BadSecurity

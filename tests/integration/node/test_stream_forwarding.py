@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from deploy.certificates import CertificateAuthority
+from deploy.security.certificates import CertificateAuthority
 from replica.client import PermissionDenied, Unauthenticated, Unavailable, connect_async
 from replica.node.clients import service
 from replica.node.clients.access import hash_token

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from deploy.members import Members
-from deploy.upgrade_cli import upgrade
+from deploy.administration.members import Members
+from deploy.commands.upgrade import upgrade
 from replica.cli import main
 from replica.kv.features import SUPPORTED_LEVEL
 from replica.storage.data_directory import COMPATIBLE_FORMAT, read_identity

@@ -6,8 +6,9 @@ from collections import Counter
 import pytest
 
 from bench.model.papers import declarations
-from deploy import Cluster, admin
-from deploy.top import counters_of
+from deploy import Cluster
+from deploy.administration import admin
+from deploy.commands.top import counters_of
 from replica.client import connect_async
 
 WRITE_MESSAGES = {each.protocol: each.write.ours[0][1] for each in declarations().costs if not each.options}

@@ -154,7 +154,7 @@ async def test_a_client_that_sends_and_does_not_read_is_cut_off(monkeypatch):
 
 @on_both_loops
 async def test_a_stalled_tls_handshake_is_disconnected(monkeypatch, tmp_path):
-    from deploy.certificates import CertificateAuthority
+    from deploy.security.certificates import CertificateAuthority
     from replica.rpc import TlsFiles
 
     monkeypatch.setattr(serving, "HANDSHAKE_TIMEOUT_S", SOON_S)

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager, suppress
 import pytest
 import uvloop
 
-from deploy.certificates import CertificateAuthority
+from deploy.security.certificates import CertificateAuthority
 from replica.rpc import Channel, RpcError, Server, Status, TlsFiles
 from replica.rpc.connection import Connection
 from replica.rpc.headers import request_block

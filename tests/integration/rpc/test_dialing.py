@@ -8,8 +8,8 @@ from contextlib import AsyncExitStack
 import pytest
 import uvloop
 
-from deploy.certificates import CertificateAuthority
 from deploy.drivers.base import free_ports
+from deploy.security.certificates import CertificateAuthority
 from replica.client import Unauthenticated, connect_async
 from replica.rpc import Channel, RpcError, Server, Status, TlsFiles, dialing
 from replica.rpc.dialing import Address, order_addresses

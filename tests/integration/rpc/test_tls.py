@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import grpc
 import pytest
 
-from deploy.certificates import CertificateAuthority
+from deploy.security.certificates import CertificateAuthority
 from replica.rpc import Channel, ListenError, RpcError, Server, TlsFiles
 
 from .pairs import on_both_loops

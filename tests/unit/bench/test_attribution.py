@@ -19,8 +19,8 @@ from bench.runs.attribution import (
 )
 from bench.runs.networks import compare
 from bench.runs.process_usage import _machine_cpu_s
-from deploy.layout import ClusterLayout, ReplicaLayout
-from deploy.topology import load_topology
+from deploy.configuration.layout import ClusterLayout, ReplicaLayout
+from deploy.emulation.topology import load_topology
 from replica.consensus.registry import BUILT_IN
 
 

@@ -17,7 +17,7 @@ from bench.report.table_export import rows_of
 from bench.results import FaultEvent, read_results, write_run
 from bench.results.inputs import digest, topology_of
 from bench.runs import runner, source_digests
-from deploy.topology import TopologyError
+from deploy.emulation.topology import TopologyError
 from tests.unit.bench import result_fixtures
 from tests.unit.bench.result_fixtures import resources, run_result, write_results
 

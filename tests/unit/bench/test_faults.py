@@ -15,8 +15,9 @@ from bench.runs.planning import plan_suite
 from bench.runs.single_run import _summarize
 from bench.suites.config import SuiteError, parse_suite
 from bench.suites.faults import Fault, FaultError, parse_fault, parse_faults
-from deploy import ClusterError, admin
-from deploy.layout import ClusterLayout, ReplicaLayout
+from deploy import ClusterError
+from deploy.administration import admin
+from deploy.configuration.layout import ClusterLayout, ReplicaLayout
 from tests.support.nodes import eventually
 
 
@@ -170,7 +171,7 @@ def injected(monkeypatch) -> list[tuple[str, int, bool]]:
     """Capture the injection requests as (address, number of links, slow disk)."""
     calls: list[tuple[str, int, bool]] = []
     monkeypatch.setattr(
-        "deploy.admin.inject_faults",
+        "deploy.administration.admin.inject_faults",
         lambda address, request: calls.append((address, len(request.links), request.sync_delay_ms > 0)),
     )
     return calls
@@ -255,7 +256,7 @@ async def test_a_partially_injected_partition_is_rolled_back(monkeypatch):
             raise admin.AdminError("it is down", unreachable=True)
         blocked[address] = sum(link.blocked for link in request.links)
 
-    monkeypatch.setattr("deploy.admin.inject_faults", inject)
+    monkeypatch.setattr("deploy.administration.admin.inject_faults", inject)
     timeline = make_timeline(["0s partition 1"], FakeCluster())  # type: ignore[arg-type]
     await timeline.start(time.monotonic())
     await eventually(lambda: len(tried) >= 6, "the partition, and its end")

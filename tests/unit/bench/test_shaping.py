@@ -9,8 +9,8 @@ import pytest
 
 from bench.runs.networks import Shaper
 from bench.shaping import ShapedPort, StreamShaper, shaped_port, shaped_url
-from deploy.layout import ClusterLayout, PlaceLayout, ReplicaLayout
-from deploy.topology import OneWayLink, load_topology
+from deploy.configuration.layout import ClusterLayout, PlaceLayout, ReplicaLayout
+from deploy.emulation.topology import OneWayLink, load_topology
 from replica.client.errors import InvalidArgument
 from replica.client.port import PortOptions, StreamLost
 from replica.wire.typed import ClientFrame, Endpoint, Hello, ServerFrame, StatusReply

@@ -25,7 +25,7 @@ from bench.targets import TargetError, find_target
 from bench.targets.simulated import COSTS_VARIABLE
 from bench.verdicts.linearizability import check_history
 from bench.workloads.config import parse_workload
-from deploy.topology import load_topology
+from deploy.emulation.topology import load_topology
 from replica.consensus.registry import find_protocol
 
 WRITES: dict[str, Any] = {"name": "writes", "writes": 1.0, "keys": 50}

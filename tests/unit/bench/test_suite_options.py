@@ -7,7 +7,7 @@ from bench import cli
 from bench.runs.planning import plan_suite
 from bench.runs.runner import _load_warnings
 from bench.suites.config import available_suites, load_suite, parse_suite
-from deploy.topology import TopologyError, load_topology
+from deploy.emulation.topology import TopologyError, load_topology
 
 TOPOLOGY = '[regions]\nnames = ["a", "b.c"]\n[round_trip_ms]\na.b.c = 64\n'
 

@@ -20,7 +20,7 @@ from bench.results import Failure, Skipped, read_manifest, read_results, write_m
 from bench.runs.planning import plan_suite
 from bench.suites.config import SuiteError, load_suite, parse_suite
 from bench.workloads.config import WorkloadError, load_workload
-from deploy.topology import TopologyError, load_topology
+from deploy.emulation.topology import TopologyError, load_topology
 from tests.unit.bench.result_fixtures import resources, run_result, stages, write_results
 
 LABELS = ("<b>bold</b>", "before [old]", "a [/path]", "[red]x[/red]", "_hidden $a_b^c$ :smile:", "{{ 7 * 7 }}")

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import grpc.aio
 import pytest
 
-from deploy.certificates import CertificateAuthority
+from deploy.security.certificates import CertificateAuthority
 from replica.client import InvalidArgument, Unauthenticated, Unavailable, connect_async, port
 from replica.client.port import PortOptions, StreamLost, open_port, scheme_of
 from replica.client.transport.grpc import FRAMES_UNREAD_MAX, GrpcPort, GrpcStream, parse_endpoints

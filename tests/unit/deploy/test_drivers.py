@@ -13,7 +13,9 @@ from typing import Any
 import pytest
 import yaml
 
-from deploy import Cluster, ClusterError, netem
+from deploy import Cluster, ClusterError
+from deploy.configuration.layout import ClusterLayout, PlaceLayout, ReplicaLayout
+from deploy.configuration.node_config import render
 from deploy.drivers import Driver, DriverError, docker
 from deploy.drivers.docker import (
     LABEL,
@@ -25,10 +27,9 @@ from deploy.drivers.docker import (
     place_address,
 )
 from deploy.drivers.process import ProcessDriver
-from deploy.layout import ClusterLayout, PlaceLayout, ReplicaLayout
-from deploy.node_config import render
-from deploy.shaping import ShapingError, choose, shape, shape_places
-from deploy.topology import load_topology
+from deploy.emulation import netem
+from deploy.emulation.topology import load_topology
+from deploy.local_cluster.shaping import ShapingError, choose, shape, shape_places
 from replica.node.config import load_config
 
 PROJECT = Path(__file__).parents[3]

@@ -12,12 +12,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from deploy import Cluster, ClusterError
+from deploy.configuration.hosts import HostsError, load_hosts
+from deploy.configuration.layout import PlaceLayout, ReplicaLayout
 from deploy.drivers import EngineUnreachable, engine
 from deploy.drivers import hosts as hosts_driver
 from deploy.drivers.hosts import HostsDriver
-from deploy.hosts import HostsError, load_hosts
-from deploy.layout import PlaceLayout, ReplicaLayout
-from deploy.topology import load_topology
+from deploy.emulation.topology import load_topology
 from replica.cli import main
 
 

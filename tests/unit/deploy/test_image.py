@@ -10,7 +10,7 @@ import pytest
 from click.testing import CliRunner
 from packaging.requirements import Requirement
 
-from deploy import image
+from deploy.containers import image
 from replica.cli import main
 from tests.support.containers import PROJECT
 

@@ -14,10 +14,10 @@ import pytest
 
 import deploy.cluster
 from deploy import Cluster, ClusterError
+from deploy.configuration.layout import FILE_NAME, FORMAT
+from deploy.configuration.node_config import render
 from deploy.drivers.base import FIRST_FREE_PORT, free_ports
-from deploy.layout import FILE_NAME, FORMAT
-from deploy.node_config import render
-from deploy.topology import TopologyError, available, load_topology
+from deploy.emulation.topology import TopologyError, available, load_topology
 
 OUTGOING = Path("/proc/sys/net/ipv4/ip_local_port_range")
 

@@ -7,8 +7,8 @@ import os
 import pytest
 
 from deploy import ClusterLayout
-from deploy.claims import Claim, drop_abandoned_claim
-from deploy.leftovers import remove_leftovers
+from deploy.local_cluster.claims import Claim, drop_abandoned_claim
+from deploy.local_cluster.leftovers import remove_leftovers
 
 
 @pytest.fixture

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from deploy import netem
-from deploy.netem import LinkShape
-from deploy.topology import OneWayLink, load_topology
+from deploy.emulation import netem
+from deploy.emulation.netem import LinkShape
+from deploy.emulation.topology import OneWayLink, load_topology
 
 FAR = OneWayLink(delay_ms=25.3, jitter_ms=0.5, jitter_shape="normal", loss=0.01, rate_bytes_s=2_500_000)
 NEAR = OneWayLink(delay_ms=0.13, jitter_ms=0.0, jitter_shape="normal", loss=0.0, rate_bytes_s=0.0)

@@ -9,7 +9,7 @@ import pytest
 
 from bench.suites.paths import resolve_paths
 from deploy import Cluster
-from deploy.topology import TopologyError, format_topology, load_measured_sites, load_topology
+from deploy.emulation.topology import TopologyError, format_topology, load_measured_sites, load_topology
 
 TABLES = {
     "csv": ",a,b,c\na,0,10,20\nb,10,0,30.5\nc,20,30.5,0\n",

@@ -6,7 +6,7 @@ import pytest
 from click.testing import CliRunner
 from cryptography import x509
 
-from deploy.certificates import CertificateAuthority
+from deploy.security.certificates import CertificateAuthority
 from replica.cli import main
 from tests.support.certificates import redate
 

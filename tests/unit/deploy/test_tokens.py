@@ -7,7 +7,7 @@ import tomllib
 import pytest
 from click.testing import CliRunner
 
-from deploy.security_cli import token
+from deploy.commands.security import token
 from replica.node.clients.access import AccessDenied, TokenFileError, Tokens
 
 

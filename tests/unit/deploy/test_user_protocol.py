@@ -8,7 +8,7 @@ import subprocess
 import pytest
 
 from deploy.drivers import DriverError
-from deploy.user_protocol import ROOT, name_in_container, protocol_files, stage_protocol
+from deploy.drivers.user_protocol import ROOT, name_in_container, protocol_files, stage_protocol
 from replica.children import python_command
 
 RAFT = "from replica.consensus.raft import PROTOCOL\n"

@@ -8,7 +8,7 @@ import pytest
 from cryptography import x509
 from structlog.testing import CapturingLogger
 
-from deploy.certificates import CertificateAuthority
+from deploy.security.certificates import CertificateAuthority
 from replica.node.config import TlsConfig
 from replica.node.maintenance.certificates import CertificateCheck
 from replica.node.maintenance.health_checks import ApplyLagCheck, PeerCheck, SyncStallCheck

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from bench.workloads.config import available_workloads, load_workload
-from deploy.cli_options import parse_option
+from deploy.commands.options import parse_option
 from replica.consensus.registry import available
 
 WAN3 = "--for metadata --topology wan3"

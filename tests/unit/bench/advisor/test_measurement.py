@@ -7,7 +7,7 @@ import pytest
 
 from bench.advisor import command
 from bench.results import Deployment, Failure, Latencies, RunResult, RunVerdict, Series, encode_histogram, new_histogram
-from deploy.topology import load_topology
+from deploy.emulation.topology import load_topology
 
 ARGUMENTS = "--for kv --workload writes --topology wan3 --clients ohio=3,virginia --measure --driver process"
 

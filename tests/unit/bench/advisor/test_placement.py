@@ -18,7 +18,7 @@ from bench.advisor.ranking import Entry, MinimumGain, rank
 from bench.advisor.scenario import Scenario
 from bench.model import ModelError
 from bench.workloads.config import load_workload
-from deploy.topology import Regions, Topology, load_topology
+from deploy.emulation.topology import Regions, Topology, load_topology
 
 PROTOCOLS = ("multipaxos", "fpaxos", "bodega", "mencius", "sdpaxos", "craq")
 

@@ -6,7 +6,7 @@ from statistics import fmean
 import pytest
 
 from bench.model.request_latency import MODELLED, LatencyModel, Overheads, Traffic, configuration_of, mean_completion_ms
-from deploy.topology import load_topology
+from deploy.emulation.topology import load_topology
 from replica.consensus.registry import BUILT_IN, find_protocol
 
 from .virtual_wan import VirtualWan

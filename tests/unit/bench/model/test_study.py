@@ -13,7 +13,7 @@ from bench.model.formulas import STUDY_TABLE, Strategy, capacity, latency_ms, lo
 from bench.model.message_costs import STUDY_CODE, STUDY_CODE_EPAXOS, STUDY_FIGURES
 from bench.model.rounds import PROTOCOLS, epaxos_capacity, fast_quorum, round_of, service_ms
 from bench.model.rounds import capacity as round_capacity
-from deploy.topology import load_topology
+from deploy.emulation.topology import load_topology
 from tests.unit.bench.model.simulated_queue import simulate
 
 

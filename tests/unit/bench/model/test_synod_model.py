@@ -11,7 +11,7 @@ from bench.model import ModelError, Saturated
 from bench.model.calibration import Calibration, RoundCosts, StepCosts
 from bench.model.calibration_files import BUSY_SHARE, combine, load, reliability_warnings, store
 from bench.model.synod_model import Deployment, capacity, closed_loop, open_loop
-from deploy.topology import load_topology
+from deploy.emulation.topology import load_topology
 
 STEPS = StepCosts(
     leading_turn_us=40,

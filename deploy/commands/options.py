@@ -1,0 +1,194 @@
+"""Shared command-line options that select a cluster or replica, and conversion of errors for click."""
+
+from __future__ import annotations
+
+import functools
+import json
+import os
+import re
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any, TypeVar, cast
+
+import click
+import msgspec
+
+from deploy.administration import admin
+from deploy.administration.members import ChangeRejected, Members
+from deploy.cluster import BASE_PORT, Cluster, ClusterError, default_directory
+from deploy.drivers import DriverError
+from replica.cli.arguments import combine_options
+from replica.output import printable
+from replica.passwords import environment_token
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+
+@contextmanager
+def cli_errors() -> Iterator[None]:
+    """Report operational errors in one line, with exit status 1. Decorates commands."""
+    try:
+        yield
+    except (ClusterError, DriverError, admin.AdminError, ChangeRejected) as error:
+        raise click.ClickException(str(error)) from None
+
+
+directory_option = click.option(
+    "--folder",
+    type=click.Path(path_type=Path, file_okay=False),
+    help="The cluster's directory.  [default: $SYNOD_CLUSTER or data/cluster]",
+)
+json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+base_port_option = click.option(
+    "--base-port",
+    type=click.IntRange(0, 65_535),
+    default=BASE_PORT,
+    show_default=True,
+    help="First client port; 0 picks free ports.",
+)
+
+
+def open_cluster(folder: Path | None) -> Cluster:
+    return Cluster.open(folder or default_directory())
+
+
+def parse_option(text: str) -> tuple[str, int | float | str | bool]:
+    """Parse ``NAME=VALUE``. Raises `click.BadParameter`."""
+    name, equals, value = text.partition("=")
+    if not equals or not name:
+        raise click.BadParameter(f"{text!r} is not NAME=VALUE", param_hint="--option")
+    try:
+        parsed = json.loads(value)
+    except json.JSONDecodeError:
+        return name, value
+    return name, parsed if isinstance(parsed, int | float | str | bool) else value
+
+
+def resolve_replica(replica: str, find_leader: Callable[[], int | None]) -> int:
+    """Return the id for a REPLICA argument, which is an id or ``leader``."""
+    if replica != "leader":
+        if not replica.isdecimal():
+            raise click.BadParameter(f"{replica!r} is neither a replica's id nor 'leader'", param_hint="REPLICA")
+        return int(replica)
+    leader = find_leader()
+    if leader is None:
+        raise click.ClickException("no replica leads at the moment")
+    return leader
+
+
+class ClusterTarget(msgspec.Struct, frozen=True, kw_only=True):
+    """The cluster that a command acts on: a local one by directory, or any by its endpoints."""
+
+    folder: Path | None
+    endpoints: tuple[str, ...] = ()
+    access: admin.Access = admin.OPEN
+    store_url: str = ""
+    """A ``local:`` or ``file:`` URL that was given in place of endpoints."""
+    named: bool = False
+    """Whether an option names the target, rather than the environment or a default."""
+
+    def embedded_store(self) -> str:
+        """Return the URL of the store that is meant instead of a cluster; empty if none is."""
+        from replica.metadata.tracking.settings import LOCAL_URL, local_store
+
+        if self.store_url or self.endpoints or self.folder or os.environ.get("SYNOD_CLUSTER"):
+            return self.store_url
+        return LOCAL_URL if not Cluster.exists(default_directory()) and local_store().is_dir() else ""
+
+    def cluster(self) -> Cluster:
+        """Open the local cluster."""
+        if self.store_url:
+            raise click.ClickException(f"{self.store_url} is a store without members: this command needs a cluster")
+        if self.folder is None and not Cluster.exists(default_directory()):
+            raise ClusterError(
+                f"{default_directory()} holds no cluster: name a running one with --endpoints or SYNOD_ENDPOINTS, "
+                "or start one with `synod cluster up`"
+            )
+        return open_cluster(self.folder)
+
+    def members(self) -> Members:
+        """Return a membership client for the cluster."""
+        if self.endpoints:
+            return Members(self.endpoints, self.access)
+        found = self.cluster()
+        return Members(found.endpoints, found.access)
+
+    def credentials(self) -> admin.Access:
+        return self.access if self.endpoints else self.cluster().access
+
+
+_endpoint_options = combine_options(
+    click.option(
+        "--endpoints",
+        default="",
+        metavar="HOST:PORT,...",
+        help="Client addresses, or @FILE, of a cluster not created by `synod cluster`. One live replica is enough."
+        "  [default: $SYNOD_ENDPOINTS, unless the default directory holds a cluster]",
+    ),
+    *(
+        click.option(flag, envvar=variable, default="", metavar=metavar, help=f"With --endpoints: {text}.")
+        for flag, variable, metavar, text in (
+            ("--tls-authority", "SYNOD_TLS_AUTHORITY", "FILE", "the CA certificates"),
+            ("--tls-certificate", "SYNOD_TLS_CERTIFICATE", "FILE", "the client certificate"),
+            ("--tls-key", "SYNOD_TLS_KEY", "FILE", "the client certificate's key"),
+            ("--token", "SYNOD_TOKEN", "TOKEN", "the access token"),
+        )
+    ),
+)
+
+
+def target_options(function: F) -> F:
+    """Add ``--folder``, ``--endpoints`` and the credential options; the command receives them as ``target``."""
+
+    @directory_option
+    @_endpoint_options
+    @functools.wraps(function)
+    def command(
+        *,
+        folder: Path | None,
+        endpoints: str,
+        tls_authority: str,
+        tls_certificate: str,
+        tls_key: str,
+        token: str,
+        **rest: Any,
+    ) -> Any:
+        if folder is not None and endpoints:
+            raise click.UsageError("--folder and --endpoints name two clusters: give one of them")
+        named = folder is not None or bool(endpoints)
+        endpoints = endpoints if named else _default_endpoints()
+        embedded = re.match(r"(local|file):(?!\d+(,|$))", endpoints) is not None
+        target = ClusterTarget(
+            named=named,
+            store_url=endpoints if embedded else "",
+            folder=folder,
+            access=admin.Access(
+                authority=tls_authority, certificate=tls_certificate, key=tls_key, token=token or environment_token()
+            ),
+            endpoints=_addresses(endpoints) if endpoints and not embedded else (),
+        )
+        return function(target=target, **rest)
+
+    return cast("F", command)
+
+
+def _default_endpoints() -> str:
+    """Return ``SYNOD_ENDPOINTS``, unless there is a local cluster, whose replicas a command must start and stop."""
+    endpoints = os.environ.get("SYNOD_ENDPOINTS", "")
+    if endpoints and Cluster.exists(default_directory()):
+        note = f"Using the cluster in {default_directory()}; for that of SYNOD_ENDPOINTS, pass --endpoints"
+        click.echo(printable(note), err=True)
+        return ""
+    return endpoints
+
+
+def _addresses(text: str) -> tuple[str, ...]:
+    from replica.client.errors import InvalidArgument
+    from replica.client.transport.addresses import Addresses
+    from replica.client.transport.grpc import parse_endpoints
+
+    try:
+        return tuple(Addresses(text, parse_endpoints).now())
+    except InvalidArgument as error:
+        raise click.BadParameter(str(error), param_hint="--endpoints") from None

@@ -1,0 +1,105 @@
+"""The ``synod verify`` command: checks that all replicas hold the same state."""
+
+from __future__ import annotations
+
+import sys
+import time
+from typing import Final
+
+import click
+
+from deploy.administration import admin
+from deploy.administration.members import LEADER_TIMEOUT_S
+from deploy.commands.options import ClusterTarget, cli_errors, json_option, target_options
+from replica.cli.arguments import Duration
+from replica.output import json_text, printable
+from replica.wire.v1 import admin_pb2
+
+DIFFER: Final = 4
+INCOMPLETE: Final = 5
+
+TIMEOUT_S: Final = 600.0
+POLL_S: Final = 0.05
+
+
+@click.command()
+@target_options
+@click.option(
+    "--timeout",
+    "timeout_s",
+    type=Duration(),
+    default=TIMEOUT_S,
+    show_default=True,
+    help="Time to wait; 0 means the default.",
+)
+@json_option
+@cli_errors()
+def verify(target: ClusterTarget, *, timeout_s: float, as_json: bool) -> None:
+    """Compare the state of all running replicas at one log position.
+
+    It needs no downtime. For a stopped replica's files use `synod inspect`, and for a recorded history `synod check`.
+
+    Replicas also do this every hour. One that has diverged from a majority of the members stops serving.
+
+    \b
+    Exit status:
+      0  all members hold the same state
+      1  nothing was compared
+      4  some replicas differ; the output says which, and from which revision
+      5  the replicas that were compared agree, but some were not compared
+    """
+    reply = admin.verify(_coordinator(target), timeout_s=timeout_s or TIMEOUT_S, access=target.credentials())
+    missing = [each.replica for each in reply.replicas if not each.digest]
+    if as_json:
+        fields = ("replica", "position", "revision", "keys", "digest", "problem")
+        rows = [{name: getattr(each, name) for name in fields} for each in reply.replicas]
+        facts = {"differ": reply.differ, "finding": reply.finding, "compared": reply.compared, "parts": reply.parts}
+        click.echo(json_text({**facts, "replicas": rows}))
+    else:
+        for each in reply.replicas:
+            click.echo(printable(_line(each)))
+        click.echo(printable(_summary(reply, missing)))
+    if reply.differ:
+        sys.exit(DIFFER)
+    if missing:
+        sys.exit(INCOMPLETE)
+
+
+def _coordinator(target: ClusterTarget) -> str:
+    """Return the address of the leader or, under a leaderless protocol, of any ready replica."""
+    members = target.members()
+    deadline = time.monotonic() + LEADER_TIMEOUT_S
+    while True:
+        answering = members.statuses()
+        serving = {at: reply for at, reply in answering.items() if reply.ready}
+        leading = [at for at, reply in serving.items() if reply.leader == reply.replica]
+        if leading:
+            return leading[0]
+        if serving and not any(reply.leader for reply in serving.values()):
+            return min(serving, key=lambda at: serving[at].replica)
+        if time.monotonic() > deadline:
+            problem = "leads at the moment" if answering else "answers: check the addresses, and that replicas run"
+            raise admin.AdminError(f"no replica {problem}; nothing was compared")
+        time.sleep(POLL_S)
+
+
+def _line(replica: admin_pb2.VerifiedReplica) -> str:
+    if not replica.digest:
+        return f"replica {replica.replica}  took no part: {replica.problem}"
+    line = f"replica {replica.replica}  position {replica.position}  {replica.keys} keys  digest {replica.digest}"
+    return f"{line}  {replica.problem}".rstrip()
+
+
+def _summary(reply: admin_pb2.VerifyReply, missing: list[int]) -> str:
+    if reply.differ:
+        return f"the replicas differ {reply.finding}"
+    share = ""
+    if reply.compared < reply.parts:
+        share = f" in the {reply.compared} of {reply.parts} parts that were not being written"
+    if len({each.digest for each in reply.replicas if each.digest}) > 1:
+        return (
+            f"no replica contradicts another{share}; where digests differ, some replicas validly hold an older version"
+        )
+    if missing:
+        return f"those that took part hold the same{share}"
+    return f"all replicas hold the same{share}"

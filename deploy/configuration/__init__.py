@@ -1,0 +1,1 @@
+"""The files that describe a cluster: ``cluster.json``, the hosts file, and each replica's configuration."""

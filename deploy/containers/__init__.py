@@ -1,0 +1,1 @@
+"""Container images of Synod and etcd: building them, and preparing the hosts that run them."""
