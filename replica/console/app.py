@@ -27,34 +27,20 @@ from replica.client.errors import (
     Unauthenticated,
     Unavailable,
 )
-from replica.console import (
-    account,
-    actions,
-    authentication,
-    client_setup,
-    deletion,
-    live_updates,
-    readiness,
-    run_actions,
-    saved_views,
-    single_sign_on,
-)
 from replica.console.artifacts.data_roots import DataRoots
 from replica.console.artifacts.root import ArtifactRoot
 from replica.console.artifacts.tree import RunTrees
-from replica.console.callers import CallerPool, Connect
-from replica.console.certificates import read_certificates
-from replica.console.curves import CurveCache
-from replica.console.disconnects import DisconnectMiddleware
-from replica.console.figure_frame import figure_frame
-from replica.console.forms import local_path, referring_path
-from replica.console.metrics import ConsoleMetrics
-from replica.console.middleware import SAFE_METHODS, BasePathMiddleware, SecurityMiddleware
+from replica.console.auth import account, authentication, client_setup, single_sign_on
+from replica.console.auth.rights import ClusterReplaced
+from replica.console.auth.visitors import Visitors
+from replica.console.editing import actions, deletion, run_actions, saved_views
 from replica.console.mlflow import links
 from replica.console.mlflow.api import MlflowApi
 from replica.console.mlflow.index_warmup import IndexWarmer
 from replica.console.mlflow.web_ui import UI_PATH, WebUi, find_build
-from replica.console.observation import ObservationMiddleware
+from replica.console.monitoring import readiness
+from replica.console.monitoring.metrics import ConsoleMetrics
+from replica.console.monitoring.observation import ObservationMiddleware
 from replica.console.pages import (
     audit,
     cluster,
@@ -71,19 +57,25 @@ from replica.console.pages import (
     teams,
     versions,
 )
-from replica.console.plotly_bundle import plotly_script
+from replica.console.plots.curves import CurveCache
+from replica.console.plots.figure_frame import figure_frame
+from replica.console.plots.plotly_bundle import plotly_script
 from replica.console.rendering import HERE, PLURALS, redirect, render_page, requested_path
-from replica.console.rights import ClusterReplaced
 from replica.console.settings import Settings
-from replica.console.sweeps import keep_sweeping
-from replica.console.teams import NO_TEAM, TEAMS_PATH, TeamMiddleware, lacks_team, team_of
-from replica.console.visitors import Visitors
+from replica.console.stores import live_updates
+from replica.console.stores.callers import CallerPool, Connect
+from replica.console.stores.sweeps import keep_sweeping
+from replica.console.web.certificates import read_certificates
+from replica.console.web.disconnects import DisconnectMiddleware
+from replica.console.web.forms import local_path, referring_path
+from replica.console.web.middleware import SAFE_METHODS, BasePathMiddleware, SecurityMiddleware
+from replica.console.web.teams import NO_TEAM, TEAMS_PATH, TeamMiddleware, lacks_team, team_of
 from replica.datasets.content import ContentError
 from replica.metadata import NotFound, PartlyDeleted, PartlyProtected, WrongLayout
 from replica.metadata.storage.addresses import artifact_location
 
 if TYPE_CHECKING:
-    from replica.console.identity_provider import IdentityProvider
+    from replica.console.auth.identity_provider import IdentityProvider
 
 Handler = Callable[[Request], Awaitable[Response]]
 
@@ -216,7 +208,7 @@ def create_app(settings: Settings, *, connect: Connect = connect_async) -> Starl
 def _identity_provider(settings: Settings) -> IdentityProvider | None:
     if not (settings.oidc_issuer or settings.oidc_client_id):
         return None
-    from replica.console.identity_provider import IdentityProvider  # needs an extra
+    from replica.console.auth.identity_provider import IdentityProvider  # needs an extra
 
     return IdentityProvider(settings)
 

@@ -6,7 +6,8 @@ from unittest import mock
 
 import synod
 from replica.cli.md import group
-from replica.console import Settings, actions, create_app, run_actions
+from replica.console import Settings, create_app
+from replica.console.editing import actions, run_actions
 from replica.console.mlflow.presigned import PresignedTransfers
 
 READS = "it writes nothing"

@@ -38,7 +38,7 @@ FEATURES = {
     "deploy.security.certificates:CertificateAuthority": ("certs", "security"),
     "replica.console.artifacts.s3:": ("data", "datasets"),
     "replica.console.pages.data:_read_data": ("data", "explore-data"),
-    "replica.console.identity_provider:": ("oidc", "single-sign-on"),
+    "replica.console.auth.identity_provider:": ("oidc", "single-sign-on"),
     "replica.node.clients.id_tokens:": ("oidc", "single-sign-on"),
     "replica.dask_pool:DaskPool": ("dask", "many-hosts"),
     "replica.datasets.content.data:Data": ("data", "datasets"),

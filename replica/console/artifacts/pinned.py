@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from replica.client.errors import PermissionDenied
 from replica.console.artifacts.root import ArtifactRoot, Entry
 from replica.console.artifacts.scope import ArtifactScope
-from replica.console.rights import request_rights
+from replica.console.auth.rights import request_rights
 from replica.datasets.content.errors import NoData, UnsafeName
 from replica.datasets.content.listing import RESERVED_PREFIX
 from replica.kv.operations import prefix_end

@@ -15,7 +15,7 @@ from urllib.parse import quote
 from starlette.responses import Response
 
 from replica.console.artifacts.root import ArtifactRoot
-from replica.console.streaming import ClosingResponse
+from replica.console.web.streaming import ClosingResponse
 from replica.datasets.content.sources import STREAM_BYTES
 
 IMAGE_TYPES: Final = frozenset({"image/png", "image/jpeg", "image/gif", "image/webp", "image/bmp", "image/svg+xml"})

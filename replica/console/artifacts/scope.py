@@ -17,7 +17,7 @@ from collections.abc import Callable
 from replica.client.errors import PermissionDenied
 from replica.console.artifacts.root import ArtifactRoot
 from replica.console.artifacts.tree import FileTree
-from replica.console.rights import request_rights
+from replica.console.auth.rights import request_rights
 from replica.kv.auth.records import ALL_KEYS
 from replica.kv.operations import prefix_end
 from replica.metadata.backend import Backend

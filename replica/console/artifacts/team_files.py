@@ -7,7 +7,7 @@ import asyncio
 from starlette.requests import Request
 
 from replica.client.errors import PermissionDenied
-from replica.console.rights import request_rights
+from replica.console.auth.rights import request_rights
 from replica.kv.auth.records import ALL_KEYS
 from replica.kv.operations import prefix_end
 from replica.metadata.backend import Backend

@@ -15,7 +15,7 @@ from starlette.routing import Route, compile_path
 from replica.client import errors as client_errors
 from replica.console.artifacts import file_api
 from replica.console.artifacts.tree import RunTrees
-from replica.console.callers import CallerPool
+from replica.console.auth.visitors import Visitors
 from replica.console.mlflow import codec, logged_models, registry, tracking
 from replica.console.mlflow.browsers import check_page_access
 from replica.console.mlflow.clients import ApiClients, tokens_of
@@ -26,8 +26,8 @@ from replica.console.mlflow.proxy import ArtifactProxy, to_file_infos
 from replica.console.mlflow.traces import routes as trace_routes
 from replica.console.mlflow.traces.otlp import export_spans
 from replica.console.mlflow.unserved import DISABLED, UI_RESPONSES, unserved_error
-from replica.console.teams import NATIVE_API, NO_TEAM, lacks_team
-from replica.console.visitors import Visitors
+from replica.console.stores.callers import CallerPool
+from replica.console.web.teams import NATIVE_API, NO_TEAM, lacks_team
 from replica.datasets.content import errors as content_errors
 from replica.metadata import errors as metadata_errors
 from replica.metadata.mlflow.errors import MlflowError, invalid

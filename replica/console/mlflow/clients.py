@@ -12,10 +12,10 @@ from starlette.requests import Request
 from replica.client.errors import Unauthenticated, Unavailable
 from replica.console.artifacts.root import ArtifactRoot
 from replica.console.artifacts.scope import confined_directory
-from replica.console.callers import CallerKey, CallerPool
-from replica.console.middleware import SAFE_METHODS
-from replica.console.rights import Caller
-from replica.console.teams import team_of
+from replica.console.auth.rights import Caller
+from replica.console.stores.callers import CallerKey, CallerPool
+from replica.console.web.middleware import SAFE_METHODS
+from replica.console.web.teams import team_of
 from replica.kv.auth.records import ALL_KEYS, FULL_RIGHTS
 from replica.metadata.mlflow.errors import MlflowError
 from replica.metadata.mlflow.store import MlflowStore

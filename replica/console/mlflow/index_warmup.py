@@ -13,9 +13,9 @@ from typing import Final, TypeVar
 from weakref import WeakKeyDictionary
 
 from replica.client.errors import Closed, PermissionDenied, SynodError, Unauthenticated, WrongCluster
-from replica.console.callers import CallerPool
+from replica.console.auth.rights import Caller
 from replica.console.pages.table_query import NEWEST, TableQuery
-from replica.console.rights import Caller
+from replica.console.stores.callers import CallerPool
 from replica.metadata import FilterError
 from replica.metadata.errors import TeamRemoved
 from replica.metadata.identifiers import mlflow_experiment_id

@@ -10,8 +10,8 @@ from starlette.responses import Response
 from replica.console.pages.compare import Row
 from replica.console.pages.curve_data import attempt_metric_names, attempt_numbers
 from replica.console.pages.metric_search import search_metrics
-from replica.console.related import read_experiments
 from replica.console.rendering import render_page
+from replica.console.tables.related import read_experiments
 from replica.metadata import AsyncMetadata, Execution
 from replica.output import natural_key
 

@@ -9,14 +9,14 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
-from replica.console.axes import axes_of
-from replica.console.columns import is_internal
-from replica.console.labels import label_runs
 from replica.console.pages.curve_data import COMPARED_MAX
 from replica.console.pages.metric_search import search_metrics
 from replica.console.pages.query_params import id_list_param
-from replica.console.related import for_display, read_related
+from replica.console.plots.axes import axes_of
 from replica.console.rendering import render_page
+from replica.console.tables.columns import is_internal
+from replica.console.tables.labels import label_runs
+from replica.console.tables.related import for_display, read_related
 from replica.metadata import AsyncMetadata, NotFound
 from replica.metadata.attempts.forks import SOURCE_TAG
 from replica.metadata.model import AnyObject

@@ -18,7 +18,7 @@ from starlette.responses import Response
 from replica.atomic_files import write_atomically
 from replica.console.artifacts.data_roots import DataRoots
 from replica.console.rendering import render_page
-from replica.console.teams import team_of
+from replica.console.web.teams import team_of
 from replica.datasets.content import ContentError, Data
 from replica.datasets.content.cache import Cache, default_cache_directory
 from replica.datasets.exploration import Diff, Profile, diff, profile
@@ -121,7 +121,7 @@ async def show(request: Request) -> Response:
 async def _read_data(request: Request, version: Artifact, revision: int, values: dict[str, Any]) -> None:
     """Add to the page's values what needs the data themselves."""
     with extra("data"):
-        from replica.console.data_previews import LimitReached, preview
+        from replica.console.tables.data_previews import LimitReached, preview
 
     analyst: Analyst = request.app.state.analyst
     split, other = (request.query_params.get(name, "") for name in ("split", "with"))
@@ -185,7 +185,7 @@ def _tables(data: Data) -> list[Data]:
 
 def _check_decoded_size(versions: Sequence[Data], limit: int) -> None:
     with extra("data"):
-        from replica.console.data_previews import check_decoded_size
+        from replica.console.tables.data_previews import check_decoded_size
 
     check_decoded_size([table for each in versions for table in _tables(each)], limit)
 

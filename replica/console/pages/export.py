@@ -15,11 +15,11 @@ from starlette.responses import Response
 
 from replica.client.errors import SynodError
 from replica.console.artifacts.responses import DOWNLOAD
-from replica.console.columns import Column, available_columns, cells, duration_ms
 from replica.console.pages.table_query import TableQuery
-from replica.console.related import read_experiments, read_related
 from replica.console.rendering import PLURALS, format_time
-from replica.console.streaming import ClosingResponse
+from replica.console.tables.columns import Column, available_columns, cells, duration_ms
+from replica.console.tables.related import read_experiments, read_related
+from replica.console.web.streaming import ClosingResponse
 from replica.metadata import AsyncMetadata, Execution
 from replica.metadata.model import AnyObject, Kind
 from replica.metadata.objects.spellings import TextColumns

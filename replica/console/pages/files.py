@@ -20,8 +20,8 @@ from replica.console.artifacts.scope import ArtifactScope
 from replica.console.artifacts.tables import TABLE_BYTES_MAX, TABLE_SUFFIXES, Table, parse_table
 from replica.console.artifacts.tree import FileTree, RunTrees
 from replica.console.pages.query_params import integer_param
-from replica.console.related import read_experiments
 from replica.console.rendering import render_page
+from replica.console.tables.related import read_experiments
 from replica.datasets.content import ContentError, NoData, UnsafeName
 from replica.metadata import Artifact, AsyncMetadata, Execution
 from replica.metadata.backend import Backend

@@ -7,11 +7,11 @@ from typing import Any, Final
 
 import msgspec
 
-from replica.console.columns import Column, cells
-from replica.console.groups import RunGroup, group_runs, rank_groups, splitting_names
-from replica.console.hyperparameters import is_hyperparameter, varying_names
 from replica.console.pages.table_query import ALL_BUT_SEED, TableQuery
-from replica.console.related import for_display, read_columns
+from replica.console.tables.columns import Column, cells
+from replica.console.tables.groups import RunGroup, group_runs, rank_groups, splitting_names
+from replica.console.tables.hyperparameters import is_hyperparameter, varying_names
+from replica.console.tables.related import for_display, read_columns
 from replica.metadata import AsyncMetadata, InvalidValue, Page
 from replica.metadata.model import RUN_TYPE, AnyObject
 from replica.metadata.objects.params import PREVIEW_PARAMS, read_params

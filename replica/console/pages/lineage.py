@@ -8,8 +8,8 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
-from replica.console.lineage_layout import arrange
 from replica.console.pages.query_params import choice_param, integer_param
+from replica.console.plots.lineage_layout import arrange
 from replica.console.rendering import render_page
 from replica.metadata import AsyncMetadata
 from replica.metadata.model import FILE_TYPE

@@ -19,10 +19,10 @@ from replica.console.artifacts.root import ArtifactRoot, join
 from replica.console.artifacts.scope import ArtifactScope
 from replica.console.artifacts.tables import TABLE_BYTES_MAX, parse_table
 from replica.console.artifacts.tree import FileTree
-from replica.console.labels import read_labels
 from replica.console.pages.curve_data import COMPARED_MAX
 from replica.console.pages.files import as_http_error, locate_file, read_tree
 from replica.console.pages.query_params import id_list_param, integer_param
+from replica.console.tables.labels import read_labels
 from replica.datasets.content import NoData
 from replica.metadata import Artifact, AsyncMetadata, Execution
 from replica.metadata.assets.media_names import parse_media_name

@@ -9,9 +9,9 @@ from typing import Final
 import msgspec
 from starlette.requests import Request
 
-from replica.console.columns import SYSTEM_METRICS
 from replica.console.pages.query_params import integer_param
 from replica.console.rendering import build_url
+from replica.console.tables.columns import SYSTEM_METRICS
 from replica.metadata.model import MetricSummary
 from replica.output import natural_key
 

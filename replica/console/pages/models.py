@@ -10,10 +10,10 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
-from replica.console.columns import SYSTEM_METRICS, SYSTEM_TAGS
 from replica.console.pages.query_params import integer_param
-from replica.console.related import read_summaries
 from replica.console.rendering import render_page
+from replica.console.tables.columns import SYSTEM_METRICS, SYSTEM_TAGS
+from replica.console.tables.related import read_summaries
 from replica.metadata import Artifact, Asset, AsyncMetadata, Execution, NotFound, ProtectionRule
 from replica.metadata.assets.models import ModelHead
 from replica.metadata.assets.stages import stage_of

@@ -10,14 +10,14 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
-from replica.console.columns import FORK_TAGS, SYSTEM_TAGS, is_internal, note_tag
 from replica.console.pages.attempts import show_attempts
 from replica.console.pages.metric_search import has_curve, search_metrics
 from replica.console.pages.query_params import integer_param
+from replica.console.pages.relatives import RunRelatives, read_relatives
 from replica.console.pages.run_models import RunModels, tabulate_models, versions_with_metrics
-from replica.console.related import for_display, read_summaries
-from replica.console.relatives import RunRelatives, read_relatives
 from replica.console.rendering import build_url, object_url, redirect, render_page
+from replica.console.tables.columns import FORK_TAGS, SYSTEM_TAGS, is_internal, note_tag
+from replica.console.tables.related import for_display, read_summaries
 from replica.metadata import AsyncMetadata, Edge, Execution, TypeDef
 from replica.metadata.attempts.version_metrics import VersionMetrics
 from replica.metadata.model import EXPERIMENT, FILE_TYPE, AnyObject

@@ -8,9 +8,9 @@ import msgspec
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
 
-from replica.console.columns import SELECTED_MAX
 from replica.console.pages.query_params import choice_param, integer_param
 from replica.console.rendering import PLURALS, build_url
+from replica.console.tables.columns import SELECTED_MAX
 from replica.metadata import AsyncMetadata, FilterError, Page
 from replica.metadata.model import ACTIVE_FILTER, DELETED_FILTER, REGISTERED_MODEL_TYPE, Kind
 from replica.metadata.query.filters import add_conditions, is_plain_text, name_search

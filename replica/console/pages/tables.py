@@ -10,7 +10,12 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
-from replica.console.columns import (
+from replica.console.editing.saved_views import list_views
+from replica.console.pages.grouping import Grouping, find_groups, mixed_hyperparameters
+from replica.console.pages.metric_search import has_curve
+from replica.console.pages.table_query import ALL_BUT_SEED, NEWEST, TableQuery
+from replica.console.rendering import render_page
+from replica.console.tables.columns import (
     SELECTED_MAX,
     Column,
     available_columns,
@@ -19,16 +24,11 @@ from replica.console.columns import (
     field_of,
     offered_columns,
 )
-from replica.console.groups import RunGroup, is_finite_number, mean_and_deviation
-from replica.console.hyperparameters import is_hyperparameter
-from replica.console.labels import label_runs
-from replica.console.nesting import NestedRow, nest_runs
-from replica.console.pages.grouping import Grouping, find_groups, mixed_hyperparameters
-from replica.console.pages.metric_search import has_curve
-from replica.console.pages.table_query import ALL_BUT_SEED, NEWEST, TableQuery
-from replica.console.related import for_display, read_columns, read_experiments
-from replica.console.rendering import render_page
-from replica.console.saved_views import list_views
+from replica.console.tables.groups import RunGroup, is_finite_number, mean_and_deviation
+from replica.console.tables.hyperparameters import is_hyperparameter
+from replica.console.tables.labels import label_runs
+from replica.console.tables.nesting import NestedRow, nest_runs
+from replica.console.tables.related import for_display, read_columns, read_experiments
 from replica.metadata import AsyncMetadata, FilterError, Page, UnknownProperty, UnknownType
 from replica.metadata.model import ACTIVE_FILTER, EXPERIMENT, AnyObject, Kind
 from replica.metadata.objects.params import PREVIEW_PARAMS, read_params

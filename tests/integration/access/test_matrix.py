@@ -14,10 +14,11 @@ from google.protobuf.json_format import MessageToDict
 
 from deploy.security.certificates import CertificateAuthority
 from replica.client import LeaseExists, PermissionDenied, SynodError, Unauthenticated, Unavailable, connect_async
-from replica.console import Settings, create_app, live_updates
+from replica.console import Settings, create_app
 from replica.console.artifacts.root import ArtifactRoot
 from replica.console.artifacts.tree import RunTrees
 from replica.console.mlflow.api import MlflowApi
+from replica.console.stores import live_updates
 from replica.kv import operations as kv
 from replica.kv.auth.records import SYSTEM_PRINCIPAL, Token
 from replica.metadata import AsyncMetadata

@@ -11,8 +11,8 @@ import pytest
 from replica.client import InvalidArgument, Unsupported, connect_async
 from replica.client.auth import SignIns
 from replica.console import Settings, create_app
-from replica.console.cookie_keys import CookieKeys
-from replica.console.sessions import SHARED_LIFETIME_S
+from replica.console.auth.cookie_keys import CookieKeys
+from replica.console.auth.sessions import SHARED_LIFETIME_S
 from replica.metadata import AsyncMetadata
 from replica.passwords import hash_token
 from tests.integration.access.support import add_team, console_client, post_form, stand_in_ui
@@ -109,7 +109,7 @@ async def test_signing_out_ends_an_event_stream_on_another_console(site, monkeyp
         await post_form(site.first, "/sign-out", {})
         yield "event: change 2"
 
-    monkeypatch.setattr("replica.console.live_updates.stream", changes)
+    monkeypatch.setattr("replica.console.stores.live_updates.stream", changes)
     await post_form(site.first, "/sign-in", PASSWORD)
     assert (await site.second.get("/t/vision/live")).text == "event: change 1"
 

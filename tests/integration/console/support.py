@@ -10,7 +10,7 @@ import uvicorn
 
 from replica.client import connect_async
 from replica.console import Settings, create_app
-from replica.console.coalescing import CoalescingProtocol
+from replica.console.web.coalescing import CoalescingProtocol
 from replica.metadata import AsyncMetadata
 from tests.support.nodes import eventually
 

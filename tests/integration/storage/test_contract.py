@@ -304,7 +304,7 @@ def test_a_refusal_names_its_cause_and_is_not_retried(storage, tmp_path):
 
 @every_service
 async def test_a_console_is_ready_only_if_its_bucket_exists(storage, console, caplog, monkeypatch):
-    monkeypatch.setattr("replica.console.readiness.CHECK_TIMEOUT_S", 60)
+    monkeypatch.setattr("replica.console.monitoring.readiness.CHECK_TIMEOUT_S", 60)
     assert (await console.get("/ready")).text == "OK"
     async with console_client("memory:", storage.url.replace(BUCKET, "mistyped", 1)) as mistyped:
         assert (await mistyped.get("/ready")).text == "the artifact root is unreachable"

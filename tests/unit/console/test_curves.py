@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from replica.console.curves import DRAWN_MAX, downsample, draw, moving_average
+from replica.console.plots.curves import DRAWN_MAX, downsample, draw, moving_average
 
 
 def test_a_short_curve_is_drawn_whole():

@@ -83,7 +83,7 @@ async def test_a_preview_reads_a_limited_number_of_bytes(console, tmp_path, monk
     both = await publish(console, data=tmp_path / "t", copy=True)
     large = await publish(console, data=tmp_path / f"t/1.{suffix}", copy=True)
     assert "<td>part1row22</td>" in await page(console, both)
-    monkeypatch.setattr("replica.console.data_previews.TABLE_BYTES_MAX", 5000)
+    monkeypatch.setattr("replica.console.tables.data_previews.TABLE_BYTES_MAX", 5000)
     monkeypatch.setattr("replica.console.pages.data.COMPUTED_BYTES_MAX", 0)
     text = await page(console, both)
     assert ("<td>part0row0</td>" in text, "<td>part1row22</td>" in text) == (True, False)
@@ -148,7 +148,7 @@ async def test_a_small_file_is_not_decoded_without_limit(console, tmp_path, monk
     monkeypatch.setattr("replica.console.pages.data.COMPUTED_BYTES_MAX", 100_000)
     for parameters in ({"profile": 1}, {"with": version.name}):
         assert "when decoded" in await page(console, version, **parameters)
-    monkeypatch.setattr("replica.console.data_previews.TABLE_BYTES_MAX", 100_000)
+    monkeypatch.setattr("replica.console.tables.data_previews.TABLE_BYTES_MAX", 100_000)
     assert "when decoded" in await page(console, version)
 
 

@@ -5,7 +5,7 @@ from itertools import pairwise
 
 import pytest
 
-from replica.console.lineage_layout import HEIGHT, WIDTH, arrange
+from replica.console.plots.lineage_layout import HEIGHT, WIDTH, arrange
 from replica.metadata import Artifact, Edge, Lineage
 
 

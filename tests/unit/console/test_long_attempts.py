@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from replica.console import history_curves
+from replica.console.plots import history_curves
 from replica.metadata.attempts.forks import link_to_source
 from replica.metadata.lifecycle.records import Fork
 from replica.metadata.metrics import columns, envelopes

@@ -6,11 +6,11 @@ import math
 import re
 from itertools import product
 
-from replica.console import saved_views
-from replica.console.axes import to_axis
-from replica.console.columns import Column
-from replica.console.hyperparameters import is_hyperparameter
+from replica.console.editing import saved_views
 from replica.console.pages import grouping, objects
+from replica.console.plots.axes import to_axis
+from replica.console.tables.columns import Column
+from replica.console.tables.hyperparameters import is_hyperparameter
 from replica.metadata.check import check
 from tests.unit.console.test_pages import names_in
 from tests.unit.console.test_run_table import change

@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from replica.client import Unauthenticated
-from replica.console import password_attempts
+from replica.console.auth import password_attempts
 from replica.kv import operations as kv
 from replica.node.clients import password_checks
 from replica.node.clients.access import TooManyAttempts

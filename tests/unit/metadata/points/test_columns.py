@@ -16,7 +16,7 @@ import pytest
 
 from replica.client import MaybeCommitted
 from replica.client.errors import PermissionDenied, StorageFull
-from replica.console.curves import CurveCache
+from replica.console.plots.curves import CurveCache
 from replica.kv.operations import Delete, DeleteRange
 from replica.metadata import AsyncMetadata, Point
 from replica.metadata.check import check

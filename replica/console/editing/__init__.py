@@ -1,0 +1,1 @@
+"""The forms that write to the store: actions on objects and runs, permanent deletion, and saved views."""

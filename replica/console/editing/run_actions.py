@@ -1,0 +1,108 @@
+"""Rename, move, delete and restore a selection of runs: a confirmation page, then one transaction for each run."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import Final
+
+from starlette.datastructures import ImmutableMultiDict
+from starlette.exceptions import HTTPException
+from starlette.requests import Request
+from starlette.responses import Response
+
+from replica.client.errors import NotCommitted, PermissionDenied, SynodError, Unauthenticated, Unavailable
+from replica.console.editing.deletion import delete_permanently
+from replica.console.pages.query_params import parse_ids
+from replica.console.pages.table_query import ROWS, ROWS_MAX, TableQuery
+from replica.console.pages.tables import list_experiments
+from replica.console.rendering import redirect, render_page
+from replica.console.web.forms import local_path, read_form, referring_path
+from replica.metadata import AsyncMetadata, Execution, NotFound
+from replica.metadata.lifecycle.editing import move_run, rename_run
+from replica.metadata.lifecycle.trash import set_run_deleted
+
+ACTIONS: Final = ("rename", "move", "delete", "restore", "purge")
+
+CHANGED_MAX: Final = 10_000
+"""Runs that one action changes."""
+
+RENAMED_MAX: Final = ROWS
+
+IN_FLIGHT_MAX: Final = 16
+
+Form = ImmutableMultiDict[str, str]
+
+
+async def change_runs(request: Request) -> Response:
+    """Ask for confirmation, or apply the confirmed action.
+
+    The selection is the form's ``runs``, or with ``all`` everything that the URL's table query matches. That query
+    names a revision, so a run that was created meanwhile is not affected.
+    """
+    form = await read_form(request)
+    action = request.path_params["what"]
+    if action not in ACTIONS:
+        raise HTTPException(404, "Nothing was changed: unknown action")
+    metadata: AsyncMetadata = request.state.visitor.metadata
+    runs = await _selection(request, form, RENAMED_MAX if action == "rename" else CHANGED_MAX)
+    back = local_path(form["next"]) if "next" in form else referring_path(request)
+    if action == "purge":
+        return await delete_permanently(request, form, runs, back)
+    if "confirmed" not in form:
+        choices = await list_experiments(metadata, await metadata.revision()) if action == "move" else []
+        return render_page(
+            request, "change_runs.html", action=action, runs=runs, every="all" in form, choices=choices, back=back
+        )
+    backend = metadata.backend
+    if action == "rename":
+        names = {run.id: form.get(f"name-{run.id}", "").strip() for run in runs}
+        runs = [run for run in runs if names[run.id] not in {"", run.name}]
+        failures = await _apply(runs, lambda identity: rename_run(backend, identity, names[identity]))
+    elif action == "move":
+        if not (target := form.get("experiment", "").strip()):
+            raise HTTPException(400, "Nothing was changed: name an experiment")
+        failures = await _apply(runs, lambda identity: move_run(backend, identity, target))
+    else:
+        failures = await _apply(runs, partial(set_run_deleted, backend, deleted=action == "delete"))
+    if not failures:
+        return redirect(request, back)
+    title = f"{len(runs) - len(failures)} of {len(runs)} runs were changed"
+    return render_page(request, "problem.html", status=409, title=title, text="", failures=failures, back=back)
+
+
+async def _selection(request: Request, form: Form, most: int) -> list[Execution]:
+    metadata: AsyncMetadata = request.state.visitor.metadata
+    if "all" in form:
+        query = TableQuery.parse(request, "execution")
+        page = await query.find(metadata, most, at=await metadata.at(query.at or None))
+        if page.next:
+            raise HTTPException(400, f"Nothing was changed: this action takes at most {most:,} runs. Narrow the filter")
+        found = list(page)
+    else:
+        ids = parse_ids("runs", form.getlist("runs"), min(most, ROWS_MAX))
+        found = [each for each in await metadata.objects_at(ids, await metadata.revision()) if each is not None]
+        if len(found) < len(ids):
+            raise NotFound("a selected run no longer exists; reload the table")
+    runs = [each for each in found if isinstance(each, Execution)]
+    if not runs or len(runs) < len(found):
+        raise HTTPException(400, "Nothing was changed: select one or more runs")
+    return runs
+
+
+async def _apply(runs: Sequence[Execution], change: Callable[[int], Awaitable[object]]) -> list[tuple[Execution, str]]:
+    """Change each run, and return those that failed with the reasons. Stops if the store is unavailable."""
+    failures: list[tuple[Execution, str]] = []
+    for start in range(0, len(runs), IN_FLIGHT_MAX):
+        batch = runs[start : start + IN_FLIGHT_MAX]
+        results = await asyncio.gather(*(change(run.id) for run in batch), return_exceptions=True)
+        errors = [(run, each) for run, each in zip(batch, results, strict=True) if isinstance(each, BaseException)]
+        for run, error in errors:
+            denied = isinstance(error, PermissionDenied | Unauthenticated) and not start
+            if denied or not isinstance(error, SynodError):
+                raise error
+            failures.append((run, str(error)))
+        if any(isinstance(error, Unavailable) or not isinstance(error, NotCommitted) for _, error in errors):
+            return failures + [(run, "not attempted") for run in runs[start + IN_FLIGHT_MAX :]]
+    return failures

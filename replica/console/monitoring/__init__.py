@@ -1,0 +1,1 @@
+"""Monitoring of the console itself: Prometheus metrics, the access log and ``/ready``."""

@@ -1,0 +1,1 @@
+"""The data of tables: columns, the groups, labels and nesting of runs, and previews of data sets."""
