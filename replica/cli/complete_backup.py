@@ -100,7 +100,7 @@ def back_up_all(
 
 
 def _print_backup(report: CompleteReport) -> None:
-    from replica.datasets.content.listing import abbreviate
+    from replica.datasets.content.storage.listing import abbreviate
 
     lines = [
         f"snapshot {report.snapshot}: {report.keys} keys at revision {report.revision} of cluster {report.cluster}"

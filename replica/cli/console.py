@@ -132,7 +132,7 @@ def console(
     require("console")
     from replica.console import Settings
     from replica.console.server import StartupError, serve
-    from replica.datasets.content.sources import default_location, local_path
+    from replica.datasets.content.storage.sources import default_location, local_path
     from replica.metadata.storage.addresses import process_root
 
     endpoints = with_local_default({"endpoints": endpoints}, create=True)["endpoints"]

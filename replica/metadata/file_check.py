@@ -8,7 +8,7 @@ from collections import Counter
 import msgspec
 
 from replica.datasets.content.manifest import MANIFEST
-from replica.datasets.content.sources import Source, is_web
+from replica.datasets.content.storage.sources import Source, is_web
 from replica.metadata.assets.mounted_versions import with_optional_directory
 from replica.metadata.assets.stored_files import (
     StorageOptions,

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from replica.client import KeyValue
 from replica.datasets.content.errors import NoData
 from replica.datasets.content.manifest import MANIFEST
-from replica.datasets.content.sources import Source
+from replica.datasets.content.storage.sources import Source
 from replica.metadata.arguments import as_text, path_to_text
 from replica.metadata.assets.stored_files import StorageOptions, map_in_threads, path_in, stat, uri_in, verify_files
 from replica.metadata.backend import Backend

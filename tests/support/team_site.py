@@ -80,7 +80,7 @@ class TeamSite:
 def team_site(directory, monkeypatch):
     monkeypatch.chdir(directory)
     monkeypatch.delenv("SYNOD_DATA_FOLDER", raising=False)
-    monkeypatch.setattr("replica.datasets.content.console_client.BACKOFF_INITIAL_S", 0.001)
+    monkeypatch.setattr("replica.datasets.content.storage.console_client.BACKOFF_INITIAL_S", 0.001)
     with shared_nodes(directory, 1) as endpoints, ExitStack() as stack:
         for name, value in {
             "ENDPOINTS": endpoints,

@@ -42,7 +42,7 @@ FEATURES = {
     "replica.node.clients.id_tokens:": ("oidc", "single-sign-on"),
     "replica.dask_pool:DaskPool": ("dask", "many-hosts"),
     "replica.datasets.content.data:Data": ("data", "datasets"),
-    "replica.datasets.content.file_store:_put": ("data", "datasets"),
+    "replica.datasets.content.publishing.file_store:_put": ("data", "datasets"),
     "replica.gateways.etcd.http1:": ("etcd", "etcd"),
     "replica.metadata.rendering.run_frame:to_run_frame": ("data", "tracking"),
     "replica.metadata.tracking.artifacts.images:_to_pixels": ("data", "media"),

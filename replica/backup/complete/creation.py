@@ -18,8 +18,8 @@ import msgspec
 from replica.backup.summary import BackupSummary, warnings_of
 from replica.client import AsyncStore, Store
 from replica.client.errors import PermissionDenied, StorageFull, SynodError
-from replica.datasets.content.digests import Progress
 from replica.datasets.content.errors import ContentError
+from replica.datasets.content.publishing.digests import Progress
 from replica.metadata.assets.stored_files import path_in
 from replica.metadata.backend import Backend
 from replica.metadata.backup.creation import SavedFiles, SnapshotWriter

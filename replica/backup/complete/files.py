@@ -11,10 +11,10 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from replica.datasets.content.digests import Progress, ProgressMeter
 from replica.datasets.content.errors import Changed, ContentError, NoData, UnsafeName
-from replica.datasets.content.listing import check_name
-from replica.datasets.content.sources import Source
+from replica.datasets.content.publishing.digests import Progress, ProgressMeter
+from replica.datasets.content.storage.listing import check_name
+from replica.datasets.content.storage.sources import Source
 from replica.kv.artifact_roots import RootRecord
 from replica.metadata.assets.stored_files import map_in_threads, path_in, require_inside
 from replica.metadata.backup.repository import CatalogEntry, Repository, SavedFile, copy_file, has_content

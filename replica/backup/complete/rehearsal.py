@@ -19,9 +19,9 @@ import msgspec
 
 from replica.backup.summary import describe_rights, warnings_of
 from replica.client import AsyncStore, Store, connect
-from replica.datasets.content.digests import Progress, ProgressMeter
 from replica.datasets.content.errors import ContentError, NoData
 from replica.datasets.content.manifest import MANIFEST, Manifest
+from replica.datasets.content.publishing.digests import Progress, ProgressMeter
 from replica.metadata.assets.stored_files import SHA256, find_root, map_in_threads
 from replica.metadata.backup.repository import BackupError, CatalogEntry, Repository
 from replica.metadata.backup.scrubbing import find_damaged, mark_damaged, record_rehearsal, verify_blob

@@ -8,10 +8,10 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from replica.datasets.content.console_client import ConsoleRoute, ConsolesUnavailable
-from replica.datasets.content.console_files import ConsoleFiles
 from replica.datasets.content.errors import ContentError, NoData
-from replica.datasets.content.sources import Source
+from replica.datasets.content.storage.console_client import ConsoleRoute, ConsolesUnavailable
+from replica.datasets.content.storage.console_files import ConsoleFiles
+from replica.datasets.content.storage.sources import Source
 from replica.kv.artifact_roots import RootRecord
 from replica.metadata.backup.repository import BackupError
 from replica.metadata.storage.artifact_root import PROBE_FILE, PROBE_TIMEOUT_S, consoles_of

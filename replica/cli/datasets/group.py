@@ -121,7 +121,7 @@ def check(
     """
     with table_errors(as_json=as_json), progress_reporter(progress, quiet=as_json) as report:
         from replica.cli.datasets import label_files
-        from replica.datasets.content.sources import file_name
+        from replica.datasets.content.storage.sources import file_name
         from replica.datasets.detection.detector import detect
         from replica.datasets.detection.lineage import annotation_properties
         from replica.datasets.detection.readers import read_table
@@ -310,7 +310,7 @@ def _read_lines(paths: tuple[Path, ...]) -> list[str]:
 
 def _check_row_numbers(table: Table, last_labelled: int) -> None:
     """Refuse labels that mean other rows if empty rows are skipped; a label file does not say how it counts."""
-    from replica.datasets.content.cells import first_empty_row
+    from replica.datasets.content.tables.cells import first_empty_row
     from replica.datasets.detection.table import TableError
 
     columns = range(len(table.columns))

@@ -72,7 +72,7 @@ def protect_inputs(outputs: Iterable[Path | None], inputs: Iterable[str | Path |
 
 
 def _local_files(source: str | Path | Data) -> Iterator[str | Path]:
-    from replica.datasets.content.sources import local_path
+    from replica.datasets.content.storage.sources import local_path
 
     if isinstance(source, str | Path):
         yield source

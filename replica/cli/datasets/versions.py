@@ -79,7 +79,7 @@ def publish(
     with a warning for each guess; the flags override that, and are stored with the version.
     """
     with content_errors(as_json=as_json), open_metadata(connection, as_json=as_json, create=True) as metadata:
-        from replica.datasets.content.publisher import in_place_note
+        from replica.datasets.content.publishing.publisher import in_place_note
 
         of = [metadata.resolve(each) for each in parts]
         content = {"data": data, "key": key or None, "options": options, "inherit": inherit}
@@ -131,7 +131,7 @@ def read(
             limit = ROWS_SHOWN
         table = _first(data, names, limit) if data.is_table or names or output else _listing(data, limit)
         if output is None or output.suffix.lower() != ".parquet":
-            from replica.datasets.content.frames import periods_as_text
+            from replica.datasets.content.tables.frames import periods_as_text
 
             table = periods_as_text(table)
         if output is not None:

@@ -100,9 +100,9 @@ async def new_record(locator: RootLocator, location: str | None, consoles: tuple
     """Return the record for a command's arguments, after asking the consoles that this machine reaches."""
     import asyncio
 
-    from replica.datasets.content.console_client import ConsolesUnavailable
-    from replica.datasets.content.console_files import ConsoleFiles
-    from replica.datasets.content.sources import local_path
+    from replica.datasets.content.storage.console_client import ConsolesUnavailable
+    from replica.datasets.content.storage.console_files import ConsoleFiles
+    from replica.datasets.content.storage.sources import local_path
     from replica.kv.artifact_roots import RootRecord, console_url_problem
     from replica.metadata import InvalidValue
     from replica.metadata.maintenance import to_root

@@ -122,7 +122,7 @@ def backup(
     Each call adds a snapshot, and copies only what DESTINATION lacks. The store stays in use. For a cluster, the usual
     way is `synod backup --all`, which saves all metadata stores with the users and histories.
     """
-    from replica.datasets.content.listing import abbreviate
+    from replica.datasets.content.storage.listing import abbreviate
     from replica.metadata.tracking.artifacts.progress import progress_bar
 
     with (

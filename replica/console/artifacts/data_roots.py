@@ -13,9 +13,9 @@ from replica.client.errors import PermissionDenied
 from replica.console.artifacts.root import ArtifactRoot
 from replica.console.artifacts.scope import ArtifactScope
 from replica.datasets.content import ContentError, Data
-from replica.datasets.content.fileset import manifest_directory
 from replica.datasets.content.manifest import MANIFEST, Manifest
-from replica.datasets.content.sources import local_path, names_directory
+from replica.datasets.content.reading.fileset import manifest_directory
+from replica.datasets.content.storage.sources import local_path, names_directory
 from replica.datasets.interfaces import ANNOTATION, is_report
 from replica.metadata.backend import Backend
 

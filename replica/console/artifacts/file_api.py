@@ -1,4 +1,6 @@
-"""The API through which Synod's own clients reach the artifact root: see `replica.datasets.content.console_files`.
+"""The API through which Synod's own clients reach the artifact root.
+
+Its client is `replica.datasets.content.storage.console_files`.
 
 It serves stored paths, not the trees of runs, within the caller's `ArtifactScope`. It never changes a file: a client
 may add files to an upload until that is registered, remove those that the collector has condemned, and add and remove
@@ -30,9 +32,9 @@ from replica.console.artifacts.responses import content_disposition, file_respon
 from replica.console.artifacts.root import ArtifactRoot, PendingFile, check_path
 from replica.console.artifacts.scope import ArtifactScope
 from replica.console.artifacts.team_files import measure_team, remove_team_files
-from replica.datasets.content.console_client import API, API_HEADER
 from replica.datasets.content.errors import NoData
-from replica.datasets.content.sources import Source
+from replica.datasets.content.storage.console_client import API, API_HEADER
+from replica.datasets.content.storage.sources import Source
 from replica.metadata.assets.stored_files import SHA256, hash_file, stat
 from replica.metadata.backend import Backend
 from replica.metadata.errors import AlreadyExists, InvalidValue

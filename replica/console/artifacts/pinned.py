@@ -10,7 +10,7 @@ from replica.console.artifacts.root import ArtifactRoot, Entry
 from replica.console.artifacts.scope import ArtifactScope
 from replica.console.auth.rights import request_rights
 from replica.datasets.content.errors import NoData, UnsafeName
-from replica.datasets.content.listing import RESERVED_PREFIX
+from replica.datasets.content.storage.listing import RESERVED_PREFIX
 from replica.kv.operations import prefix_end
 from replica.metadata.assets.file_tree import is_within, relative_name
 from replica.metadata.assets.pinned_files import read_manifest

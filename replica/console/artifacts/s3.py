@@ -13,8 +13,8 @@ from typing import Any, Final
 from fsspec.asyn import sync
 
 from replica.datasets.content.errors import ContentError, NoData
-from replica.datasets.content.s3 import PARTS_MAX
-from replica.datasets.content.sources import Source
+from replica.datasets.content.storage.s3 import PARTS_MAX
+from replica.datasets.content.storage.sources import Source
 from replica.metadata.errors import InvalidValue
 
 PART_BYTES: Final = 8 << 20

@@ -8,8 +8,8 @@ import logging
 from collections.abc import Coroutine
 from typing import Any, Final
 
-from replica.datasets.content.chunker import TARGET_BYTES_MAX, target_block_size
 from replica.datasets.content.manifest import Block, pack_blocks
+from replica.datasets.content.publishing.chunker import TARGET_BYTES_MAX, target_block_size
 from replica.metadata.objects.file_registry import Content
 
 BLOCK_BYTES_MIN: Final = 8 << 20

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from replica.console.artifacts.root import ArtifactRoot, check_path, join
 from replica.console.artifacts.scope import ArtifactScope
-from replica.datasets.content.listing import RESERVED_PREFIX
+from replica.datasets.content.storage.listing import RESERVED_PREFIX
 from replica.metadata import Artifact, Execution
 from replica.metadata.lifecycle.run_directories import RunDirectory, private_directory, read_run_directory
 from replica.metadata.mlflow.errors import MlflowError, invalid, not_found

@@ -14,9 +14,9 @@ from replica.console.artifacts.root import ArtifactRoot, Entry, PendingFile, che
 from replica.console.artifacts.tree import RunTrees
 from replica.console.mlflow.hashing import BlockHasher, DigestTasks
 from replica.console.mlflow.run_paths import VERSION_DIRECTORY, ProxyPaths, RunPath
-from replica.datasets.content.digests import digest_file
 from replica.datasets.content.errors import NoData
-from replica.datasets.content.sources import STREAM_BYTES, Source
+from replica.datasets.content.publishing.digests import digest_file
+from replica.datasets.content.storage.sources import STREAM_BYTES, Source
 from replica.metadata import Artifact, AsyncMetadata
 from replica.metadata.assets.file_tree import is_within, relative_name
 from replica.metadata.assets.models import SOURCE_ROLE

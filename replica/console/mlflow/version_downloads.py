@@ -12,8 +12,8 @@ from replica.console.artifacts.root import ArtifactRoot
 from replica.console.artifacts.tree import RunTrees, list_sizes
 from replica.console.mlflow.registry import VersionRequest
 from replica.console.mlflow.run_paths import VERSION_DIRECTORY, ProxyPaths
-from replica.datasets.content.listing import abbreviate
-from replica.datasets.content.sources import local_path
+from replica.datasets.content.storage.listing import abbreviate
+from replica.datasets.content.storage.sources import local_path
 from replica.metadata import Artifact
 from replica.metadata.identifiers import PROXY
 from replica.metadata.mlflow.errors import MlflowError, not_found

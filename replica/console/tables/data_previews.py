@@ -12,11 +12,11 @@ from typing import Any, Final
 import msgspec
 
 from replica.datasets.content import ContentError, Data, File
-from replica.datasets.content.block_fetcher import BlockFetcher
-from replica.datasets.content.file_reader import FileReader
-from replica.datasets.content.frames import periods_as_text
 from replica.datasets.content.manifest import PATH
-from replica.datasets.content.table import Table
+from replica.datasets.content.reading.block_fetcher import BlockFetcher
+from replica.datasets.content.reading.file_reader import FileReader
+from replica.datasets.content.tables.frames import periods_as_text
+from replica.datasets.content.tables.table import Table
 from replica.datasets.exploration.sample_table import DIGEST, SampleTable, cell_text
 
 SAMPLES: Final = 24

@@ -22,10 +22,10 @@ from multiprocessing.context import get_spawning_popen
 from pathlib import Path
 from typing import Any, Final, Literal, SupportsIndex
 
-from replica.datasets.content.class_directories import ClassLabels
-from replica.datasets.content.fileset import FileSet
+from replica.datasets.content.layouts.class_directories import ClassLabels
 from replica.datasets.content.manifest import PATH, File
-from replica.datasets.content.prefetcher import Prefetcher
+from replica.datasets.content.reading.fileset import FileSet
+from replica.datasets.content.reading.prefetcher import Prefetcher
 from replica.extras import extra
 
 Transform = Callable[[dict[str, Any]], Any]

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from replica.datasets.content import ContentError, Data
 from replica.datasets.content.manifest import MANIFEST
-from replica.datasets.content.sources import local_path
+from replica.datasets.content.storage.sources import local_path
 from replica.datasets.detection.findings import Finding, Findings
 from replica.datasets.detection.matching import Match, match_rows
 from replica.datasets.detection.table import Ints, TableError

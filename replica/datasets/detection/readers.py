@@ -14,11 +14,11 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from replica.datasets.content.cells import read_cells
 from replica.datasets.content.data import Data
 from replica.datasets.content.errors import NotATable, warn_about
-from replica.datasets.content.formats import SUFFIXES, suffix_of
 from replica.datasets.content.options import ReadOptions, Warn, read_options
+from replica.datasets.content.tables.cells import read_cells
+from replica.datasets.content.tables.formats import SUFFIXES, suffix_of
 from replica.datasets.detection.findings import Finding
 from replica.datasets.detection.label_reader import LabelReader
 from replica.datasets.detection.labels import Labels

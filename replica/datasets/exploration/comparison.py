@@ -10,7 +10,7 @@ from itertools import compress
 from typing import TYPE_CHECKING, Any, Final
 
 from replica.datasets.content import ContentError, Data, WrongKey
-from replica.datasets.content.sources import names_directory
+from replica.datasets.content.storage.sources import names_directory
 from replica.datasets.exploration.results import Diff, SampleChange
 from replica.extras import extra
 

@@ -10,9 +10,9 @@ from typing import Any, Final
 import pyarrow as pa
 
 from replica.datasets.content import ContentError, Data, File
-from replica.datasets.content.frames import periods_as_text
-from replica.datasets.content.joins import SPLIT_COLUMNS
 from replica.datasets.content.manifest import PATH
+from replica.datasets.content.tables.frames import periods_as_text
+from replica.datasets.content.tables.joins import SPLIT_COLUMNS
 from replica.datasets.exploration.column_groups import column_groups
 from replica.datasets.exploration.results import Sample, Unit
 from replica.datasets.reports import shorten

@@ -9,7 +9,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from replica.datasets.content.connectors.schemas import without_views
-from replica.datasets.content.frames import for_parquet
+from replica.datasets.content.tables.frames import for_parquet
 from replica.datasets.detection import TableError
 from replica.datasets.repair.text_files import Edits
 

@@ -22,12 +22,12 @@ from msgspec.structs import replace
 
 from replica.datasets.content import Data, File, ReadOptions
 from replica.datasets.content.delimited.dialect import Dialect
-from replica.datasets.content.discovery import describe
-from replica.datasets.content.formats import TableFile, archive_members
-from replica.datasets.content.listing import check_name
+from replica.datasets.content.layouts.discovery import describe
 from replica.datasets.content.manifest import Manifest
 from replica.datasets.content.options import TYPE_NAMES, Warn, read_options
-from replica.datasets.content.table import Table
+from replica.datasets.content.storage.listing import check_name
+from replica.datasets.content.tables.formats import TableFile, archive_members
+from replica.datasets.content.tables.table import Table
 from replica.datasets.detection import TableError
 from replica.datasets.repair.columnar_files import edit_arrow, edit_parquet, edit_table, parse_cells, to_parquet
 from replica.datasets.repair.corrections import Correction

@@ -125,9 +125,9 @@ class ContentStore:
         if digest:
             raise InvalidValue("the digest is computed from data=, so leave digest= out")
         with extra("data", "numpy", "pyarrow"):
-            from replica.datasets.content.inheritance import Predecessor
             from replica.datasets.content.manifest import MANIFEST
-            from replica.datasets.content.publisher import in_place_note, key_of, write
+            from replica.datasets.content.publishing.inheritance import Predecessor
+            from replica.datasets.content.publishing.publisher import in_place_note, key_of, write
 
         parts = [id_of(each) for each in of]
         revision, store = await asyncio.gather(self._db.at(None), self._writer.files.identity.ensure())
@@ -211,7 +211,7 @@ class ContentStore:
 
     async def _data_location(self, storage_options: Mapping[str, Any] | None) -> RootAccess:
         """Return where frames and copies go: ``SYNOD_DATA_FOLDER``, the recorded root, or the home directory."""
-        from replica.datasets.content.sources import LOCATION_VARIABLE, default_location
+        from replica.datasets.content.storage.sources import LOCATION_VARIABLE, default_location
 
         locator = self._db.artifact_root
         if not os.environ.get(LOCATION_VARIABLE):

@@ -11,14 +11,14 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from replica.datasets.content.digests import ProgressMeter, digest_file, for_each, matches
-from replica.datasets.content.drivers import is_chained
 from replica.datasets.content.errors import Changed, ContentError, NoData, UnsafeName
-from replica.datasets.content.file_store import store_file, store_manifest
-from replica.datasets.content.fileset import manifest_directory
-from replica.datasets.content.listing import check_name, list_files
 from replica.datasets.content.manifest import MANIFEST, UNLABELLED_LAYOUT, File, Manifest, combined_digest
-from replica.datasets.content.sources import Source, file_name, is_web
+from replica.datasets.content.publishing.digests import ProgressMeter, digest_file, for_each, matches
+from replica.datasets.content.publishing.file_store import store_file, store_manifest
+from replica.datasets.content.reading.fileset import manifest_directory
+from replica.datasets.content.storage.drivers import is_chained
+from replica.datasets.content.storage.listing import check_name, list_files
+from replica.datasets.content.storage.sources import Source, file_name, is_web
 from replica.metadata.assets.stored_files import StorageOptions, path_in, require_inside, stat, verify_files
 from replica.metadata.model import Artifact
 from replica.metadata.objects.file_registry import lists_files

@@ -72,7 +72,7 @@ class AliasProtection:
         if not identity.required and self._db.artifact_root.is_cluster:
             logger.warning("every client counts as a maintainer until `synod auth enable`")
         if rule.covers_data_sets and (others := [each.version for each in await self.plan(rule) if not each.is_model]):
-            from replica.datasets.content.listing import abbreviate
+            from replica.datasets.content.storage.listing import abbreviate
 
             logger.warning(
                 "the rule %s also covers data sets, and copies %s into the artifact root. To protect only models, lift "

@@ -11,15 +11,15 @@ from contextlib import suppress
 from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 from urllib.parse import quote
 
-from replica.datasets.content import remote
 from replica.datasets.content.cache import Cache
-from replica.datasets.content.digests import TRANSFERS
-from replica.datasets.content.drivers import is_chained
 from replica.datasets.content.errors import ContentError, NoData, UnsafeName
-from replica.datasets.content.fileset import FileSet, manifest_directory
-from replica.datasets.content.listing import check_name, list_files
 from replica.datasets.content.manifest import MANIFEST, Manifest
-from replica.datasets.content.sources import Source, is_web
+from replica.datasets.content.publishing.digests import TRANSFERS
+from replica.datasets.content.reading.fileset import FileSet, manifest_directory
+from replica.datasets.content.storage import remote
+from replica.datasets.content.storage.drivers import is_chained
+from replica.datasets.content.storage.listing import check_name, list_files
+from replica.datasets.content.storage.sources import Source, is_web
 from replica.metadata.model import LOGGED_MODEL_TYPE, RESERVED, RUN_TYPE, Artifact
 from replica.metadata.objects.file_registry import lists_files
 from replica.metadata.storage.file_paths import parse_path, to_location

@@ -12,8 +12,8 @@ import msgspec
 from msgspec.structs import replace
 
 from replica.client.errors import PermissionDenied, StorageFull
-from replica.datasets.content.digests import Progress, ProgressMeter
 from replica.datasets.content.errors import Changed, ContentError, NoData, WriteFailed
+from replica.datasets.content.publishing.digests import Progress, ProgressMeter
 from replica.metadata.assets.stored_files import (
     StorageOptions,
     StoredFile,

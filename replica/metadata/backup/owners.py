@@ -14,7 +14,7 @@ from typing import Final, NamedTuple, TypeAlias
 from msgspec.structs import replace
 
 from replica.client.errors import PermissionDenied
-from replica.datasets.content.sources import Source
+from replica.datasets.content.storage.sources import Source
 from replica.metadata.assets.mounted_versions import with_optional_directory
 from replica.metadata.assets.stored_files import StoredFile, find_root, path_in
 from replica.metadata.attempts.media import read_hidden_files

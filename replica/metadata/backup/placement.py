@@ -13,8 +13,8 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from replica.datasets.content.listing import check_name
 from replica.datasets.content.manifest import MANIFEST
+from replica.datasets.content.storage.listing import check_name
 from replica.metadata.assets.stored_files import StorageOptions, path_in, uri_in
 from replica.metadata.backup.occupancy import Occupancy
 from replica.metadata.backup.repository import CatalogEntry, SavedFile, Snapshot

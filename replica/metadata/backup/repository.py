@@ -22,13 +22,13 @@ from typing import Annotated, Final, TypeAlias, TypeVar
 import msgspec
 
 from replica.atomic_files import flush_directory
-from replica.datasets.content.digests import ProgressMeter
 from replica.datasets.content.errors import Changed, ContentError, NoData, Unavailable
-from replica.datasets.content.file_store import store_file, write_chunks, write_errors
-from replica.datasets.content.listing import list_files
 from replica.datasets.content.manifest import File
-from replica.datasets.content.remote import remove_file, write_bytes
-from replica.datasets.content.sources import Source, is_web
+from replica.datasets.content.publishing.digests import ProgressMeter
+from replica.datasets.content.publishing.file_store import store_file, write_chunks, write_errors
+from replica.datasets.content.storage.listing import list_files
+from replica.datasets.content.storage.remote import remove_file, write_bytes
+from replica.datasets.content.storage.sources import Source, is_web
 from replica.metadata.arguments import as_text, path_to_text
 from replica.metadata.assets.stored_files import SHA256, StorageOptions, hash_file
 from replica.metadata.errors import InvalidValue

@@ -11,10 +11,10 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from replica.datasets.content.digests import Progress, ProgressMeter
 from replica.datasets.content.errors import Changed, NoData
-from replica.datasets.content.listing import check_name
-from replica.datasets.content.sources import Source
+from replica.datasets.content.publishing.digests import Progress, ProgressMeter
+from replica.datasets.content.storage.listing import check_name
+from replica.datasets.content.storage.sources import Source
 from replica.metadata.assets.stored_files import StorageOptions, map_in_threads, require_inside
 from replica.metadata.backup.hidden_media import HiddenMediaRestorer
 from replica.metadata.backup.placement import FilePlacement

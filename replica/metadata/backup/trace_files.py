@@ -8,8 +8,8 @@ from collections.abc import Mapping
 from typing import Final
 
 from replica.datasets.content.errors import ContentError, WriteFailed
-from replica.datasets.content.listing import RESERVED_PREFIX
-from replica.datasets.content.sources import Source
+from replica.datasets.content.storage.listing import RESERVED_PREFIX
+from replica.datasets.content.storage.sources import Source
 from replica.metadata.assets.stored_files import StorageOptions, hash_file, map_in_threads
 from replica.metadata.backup.owners import Gap
 from replica.metadata.backup.repository import CatalogEntry, Repository, SavedFile

@@ -182,7 +182,7 @@ async def default_policy(
     db: Database, storage_options: Mapping[str, Any] | None, artifacts: str | os.PathLike[str] | None = None
 ) -> Policy:
     """Return the policy for an artifact root, by default the store's, and this user's default locations."""
-    from replica.datasets.content.sources import default_location
+    from replica.datasets.content.storage.sources import default_location
 
     root, options = await db.artifact_root.locate(artifacts, storage_options, write=True)
     roots = dict.fromkeys(map(to_location, (root, default_location(), root_uri(artifacts))))

@@ -12,10 +12,10 @@ from msgspec.structs import replace
 
 from replica.client import AsyncStore
 from replica.client.artifact_roots import RootRecord
-from replica.datasets.content import remote
-from replica.datasets.content.console_files import LIST_TIMEOUT_S, ConsoleFiles
 from replica.datasets.content.errors import NoData
-from replica.datasets.content.sources import Source
+from replica.datasets.content.storage import remote
+from replica.datasets.content.storage.console_files import LIST_TIMEOUT_S, ConsoleFiles
+from replica.datasets.content.storage.sources import Source
 from replica.metadata.maintenance import to_root
 from replica.metadata.storage.addresses import ROOT_VARIABLE
 from replica.metadata.storage.artifact_root import PROBE_FILE, RootLocator, consoles_of

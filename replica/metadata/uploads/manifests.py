@@ -17,12 +17,12 @@ import msgspec
 from msgspec.structs import replace
 
 from replica.client import KeyValue
-from replica.datasets.content.digests import digest_file
 from replica.datasets.content.errors import Changed, NoData
-from replica.datasets.content.file_store import store_manifest
-from replica.datasets.content.listing import check_name, list_files
 from replica.datasets.content.manifest import MANIFEST, UNLABELLED_LAYOUT, File, Manifest, combined_digest
-from replica.datasets.content.sources import Source
+from replica.datasets.content.publishing.digests import digest_file
+from replica.datasets.content.publishing.file_store import store_manifest
+from replica.datasets.content.storage.listing import check_name, list_files
+from replica.datasets.content.storage.sources import Source
 from replica.metadata.assets.file_tree import is_within, overlap, relative_name
 from replica.metadata.assets.stored_files import require_inside, stat
 from replica.metadata.backend import Backend

@@ -8,8 +8,8 @@ import re
 import pytest
 
 from replica.datasets.content.errors import WriteFailed
-from replica.datasets.content.remote import write_bytes
-from replica.datasets.content.sources import Source
+from replica.datasets.content.storage.remote import write_bytes
+from replica.datasets.content.storage.sources import Source
 from replica.metadata.backup.repository import Repository
 from replica.metadata.backup.scrubbing import BLOB_COST_BYTES_MIN, Scrub, choose_share, mark_damaged
 from replica.metadata.model import MODEL_STAGE_TAG

@@ -25,9 +25,11 @@ from click.testing import CliRunner
 import synod
 from replica.cli import main
 from replica.client.errors import InvalidArgument
-from replica.datasets.content import Unavailable, console_client, console_upload
+from replica.datasets.content import Unavailable
 from replica.datasets.content.errors import AccessDenied
-from replica.datasets.content.http_connections import HttpConnections
+from replica.datasets.content.publishing import console_upload
+from replica.datasets.content.storage import console_client
+from replica.datasets.content.storage.http_connections import HttpConnections
 from replica.metadata import NotFound
 from replica.metadata.storage import artifact_root
 from replica.metadata.tracking.connections import CONNECTIONS

@@ -10,8 +10,9 @@ from click.testing import CliRunner
 
 import synod
 from replica.cli import main
-from replica.datasets.content import ContentError, http_proxy
-from replica.datasets.content.http_proxy import Proxy, proxy_for, proxy_hint
+from replica.datasets.content import ContentError
+from replica.datasets.content.storage import http_proxy
+from replica.datasets.content.storage.http_proxy import Proxy, proxy_for, proxy_hint
 from replica.metadata.storage import artifact_root
 from replica.metadata.tracking.connections import CONNECTIONS
 from tests.support.mlflow import console_process

@@ -17,7 +17,7 @@ import os, re, shutil, sys
 from contextlib import contextmanager
 from pathlib import Path
 import pandas, pyarrow, synod
-from replica.datasets.content import chunker
+from replica.datasets.content.publishing import chunker
 from replica.metadata.tracking.artifacts.files import fetch_files
 
 def megabytes(field):

@@ -11,8 +11,8 @@ import synod
 from replica.client import connect_async
 from replica.console import Settings, create_app
 from replica.datasets.content import AccessDenied, Unavailable, WriteFailed, download, upload
-from replica.datasets.content.listing import list_files
-from replica.datasets.content.sources import Source
+from replica.datasets.content.storage.listing import list_files
+from replica.datasets.content.storage.sources import Source
 from replica.datasets.content.transfer import describe
 from replica.metadata import AsyncMetadata
 from replica.metadata.backup import api as backups

@@ -171,7 +171,7 @@ async def test_columns_that_arrow_cannot_read_as_a_dictionary_are_shown(console,
 
 @pytest.mark.skipif(sys.platform != "linux", reason="other systems do not enforce the memory limit")
 def test_a_sheet_that_would_exhaust_the_memory_exceeds_every_limit(tmp_path):
-    from replica.datasets.content.sheet_size import measure_sheet
+    from replica.datasets.content.tables.sheet_size import measure_sheet
 
     write_cells(tmp_path / "t.xlsx", [(100_000, 900, 1)])
     assert measure_sheet((tmp_path / "t.xlsx").read_bytes(), "Sheet1") == sys.maxsize

@@ -14,7 +14,7 @@ from replica.console.artifacts.root import PendingFile
 from replica.console.mlflow import hashing, uploads, version_files
 from replica.datasets.content import Changed, NoData
 from replica.datasets.content.manifest import MANIFEST, Manifest
-from replica.datasets.content.sources import local_path
+from replica.datasets.content.storage.sources import local_path
 from replica.metadata import AsyncMetadata, NotFound
 from replica.metadata.backup.api import backup, restore
 from replica.metadata.check import check

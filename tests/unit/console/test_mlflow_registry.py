@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from replica.datasets.content.sources import local_path
+from replica.datasets.content.storage.sources import local_path
 from replica.metadata import AsyncMetadata, NotFound
 from replica.metadata.check import check
 from replica.metadata.mlflow import MlflowStore

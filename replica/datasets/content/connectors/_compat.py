@@ -7,9 +7,9 @@ from typing import Any, Protocol
 
 from replica.datasets.content.connectors.registry import Form, connector_class
 from replica.datasets.content.errors import warn_about
-from replica.datasets.content.file_reader import FileReader
-from replica.datasets.content.formats import SUFFIXES, TableFile, suffix_of
 from replica.datasets.content.options import ReadOptions
+from replica.datasets.content.reading.file_reader import FileReader
+from replica.datasets.content.tables.formats import SUFFIXES, TableFile, suffix_of
 
 ENDINGS = SUFFIXES
 Reader = FileReader
@@ -41,7 +41,7 @@ class _Adapter:
 
     def batches(self, files: Sequence[Opener], form: Form, columns: list[str], condition: Any) -> Iterator[Any]:
         from replica.datasets.content.connectors.schemas import conform
-        from replica.datasets.content.filters import filter_batch, referenced_columns
+        from replica.datasets.content.tables.filters import filter_batch, referenced_columns
 
         reader = self._class(_table_files(files), form)
         needed = set(columns).union(() if condition is None else referenced_columns(condition, reader.schema))

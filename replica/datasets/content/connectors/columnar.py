@@ -14,8 +14,8 @@ from replica.datasets.content.connectors.metering import decompressed_size, mete
 from replica.datasets.content.connectors.registry import FileWarn, Form
 from replica.datasets.content.connectors.schemas import conform, decode_schema, encode_schema
 from replica.datasets.content.errors import NotATable
-from replica.datasets.content.formats import MeteredStream, TableFile
 from replica.datasets.content.options import ReadOptions
+from replica.datasets.content.tables.formats import MeteredStream, TableFile
 
 STREAMED_ROWS: Final = 1 << 17
 

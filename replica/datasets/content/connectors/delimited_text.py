@@ -19,8 +19,8 @@ from replica.datasets.content.connectors.type_inference import COMMA, TYPES, bla
 from replica.datasets.content.delimited.detection import LINES, detect
 from replica.datasets.content.delimited.dialect import Dialect, read_chunks, read_rows
 from replica.datasets.content.delimited.headers import MISSING
-from replica.datasets.content.formats import TableFile
 from replica.datasets.content.options import ReadOptions
+from replica.datasets.content.tables.formats import TableFile
 from replica.datasets.simple_csv import parse_csv
 from replica.textfiles import decode_text
 

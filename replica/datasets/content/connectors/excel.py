@@ -12,9 +12,9 @@ from replica.datasets.content.connectors.registry import FileWarn, Form
 from replica.datasets.content.connectors.schemas import make_batch
 from replica.datasets.content.connectors.text_columns import TextColumns, text_batches
 from replica.datasets.content.connectors.type_inference import TYPES, blank_out, convert_column, resolve_types
-from replica.datasets.content.formats import TableFile
 from replica.datasets.content.options import ReadOptions
-from replica.datasets.content.workbooks import Sheet
+from replica.datasets.content.tables.formats import TableFile
+from replica.datasets.content.tables.workbooks import Sheet
 
 
 class Excel:

@@ -23,8 +23,8 @@ from replica.datasets.content.connectors.json_values import (
 from replica.datasets.content.connectors.registry import FileWarn, Form
 from replica.datasets.content.connectors.schemas import decode_schema, encode_schema
 from replica.datasets.content.errors import ContentError, NotATable
-from replica.datasets.content.formats import TableFile, suffix_of
 from replica.datasets.content.options import ReadOptions
+from replica.datasets.content.tables.formats import TableFile, suffix_of
 
 CHUNK_BYTES: Final = 4 << 20
 """Approximate size of the chunks that are parsed at once. A chunk ends at a line end."""

@@ -13,7 +13,7 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
 from replica.datasets.content.connectors.parquet_pages import page_sizes
-from replica.datasets.content.formats import Meter
+from replica.datasets.content.tables.formats import Meter
 
 BATCH_ROWS: Final = 8192
 

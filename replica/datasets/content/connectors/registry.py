@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, Protocol
 
 from replica.datasets.content.errors import MissingLibrary, NotATable
-from replica.datasets.content.formats import TableFile
 from replica.datasets.content.options import ReadOptions
+from replica.datasets.content.tables.formats import TableFile
 from replica.extras import install_command
 
 Form = dict[str, Any]

@@ -10,8 +10,8 @@ import pyarrow as pa
 
 from replica.datasets.content.connectors.type_inference import TypeInference
 from replica.datasets.content.errors import NotATable
-from replica.datasets.content.formats import TableFile
 from replica.datasets.content.options import ReadOptions
+from replica.datasets.content.tables.formats import TableFile
 
 BATCH_CELLS: Final = 1 << 18
 

@@ -22,8 +22,8 @@ from replica.datasets.content.delimited.headers import (
     is_evident_header,
 )
 from replica.datasets.content.errors import NotATable
-from replica.datasets.content.formats import TableFile, suffix_of
 from replica.datasets.content.options import ReadOptions, Warn
+from replica.datasets.content.tables.formats import TableFile, suffix_of
 from replica.datasets.non_data_rows import SAMPLE_ROWS, describe_non_data_row, may_be_totals
 
 SAMPLE_LINES: Final = 300

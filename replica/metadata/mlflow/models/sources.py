@@ -11,8 +11,8 @@ from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
 from replica.asset_names import split_name
-from replica.datasets.content.drivers import is_chained
-from replica.datasets.content.sources import local_path
+from replica.datasets.content.storage.drivers import is_chained
+from replica.datasets.content.storage.sources import local_path
 from replica.metadata.mlflow.errors import MlflowError, invalid
 from replica.metadata.mlflow.models.entities import ModelVersion
 from replica.metadata.mlflow.models.logged import LoggedModelStore

@@ -89,9 +89,9 @@ class FileCopies:
 def _copy_all(source: Path, copy: Path) -> int:
     """Copy a file or directory durably, and return its size. Digests are left to the upload."""
     from replica.datasets.content import Changed
-    from replica.datasets.content.file_store import FSYNC_FILES_MAX, set_executable
-    from replica.datasets.content.listing import Listing, check_name, list_files
-    from replica.datasets.content.sources import Source
+    from replica.datasets.content.publishing.file_store import FSYNC_FILES_MAX, set_executable
+    from replica.datasets.content.storage.listing import Listing, check_name, list_files
+    from replica.datasets.content.storage.sources import Source
 
     if source.is_dir():
         listing = list_files(Source(str(source), path=str(source)), hidden=True)

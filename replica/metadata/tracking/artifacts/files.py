@@ -47,7 +47,7 @@ class StorageUnreachable(UploadFailed):
 def validate_artifact_name(name: object) -> str:
     """Check that a name is a relative path within its directory. Raises `InvalidValue`."""
     from replica.datasets.content import ContentError
-    from replica.datasets.content.listing import check_name
+    from replica.datasets.content.storage.listing import check_name
 
     found = validate_name("the name of an artifact", name)
     try:
@@ -112,7 +112,7 @@ def _upload(path: Path, location: str, record: LoggedFile, options: Mapping[str,
 
 def _answers(location: str, options: Mapping[str, Any] | None) -> bool:
     """Return True if the storage answers a request that does not depend on the file."""
-    from replica.datasets.content.sources import Source
+    from replica.datasets.content.storage.sources import Source
 
     if (source := Source(location, options)).console is not None:
         return False  # its driver has tried them all
@@ -127,7 +127,7 @@ def _answers(location: str, options: Mapping[str, Any] | None) -> bool:
 def is_stored(uri: str, options: Mapping[str, Any] | None) -> bool:
     """Return True if a file or directory exists. Raises `OSError` if its storage does not answer."""
     from replica.datasets.content import NoData
-    from replica.datasets.content.sources import Source
+    from replica.datasets.content.storage.sources import Source
 
     try:
         if (source := Source(uri, options)).path is not None:  # which needs no fsspec

@@ -43,7 +43,7 @@ from replica.metadata.storage.keys import EdgeCode
 
 if TYPE_CHECKING:
     from replica.datasets.content.manifest import File
-    from replica.datasets.content.sources import Source
+    from replica.datasets.content.storage.sources import Source
 
 
 class TreeSelection(NamedTuple):
@@ -107,9 +107,9 @@ class TreeSelector:
 
     async def _unrecorded(self, run: Execution, path: str, files: Container[str]) -> dict[str, Source]:
         """List the files at a path of the run's directory that no artifact has, as after an import."""
-        from replica.datasets.content.drivers import is_chained
         from replica.datasets.content.errors import AccessDenied
-        from replica.datasets.content.sources import Source, is_web
+        from replica.datasets.content.storage.drivers import is_chained
+        from replica.datasets.content.storage.sources import Source, is_web
 
         uri, _, is_layer = await read_run_directory(self._backend, run, self._revision)
         if not is_layer or ".." in unquote(uri).split("/") or is_chained(uri) or is_web(uri):
@@ -140,7 +140,7 @@ def _visible(uploads: Iterable[Artifact], path: str) -> list[Artifact]:
 
 def _list_names(directory: Source, path: str) -> list[str]:
     from replica.datasets.content.errors import NoData
-    from replica.datasets.content.listing import list_files
+    from replica.datasets.content.storage.listing import list_files
     from replica.metadata.assets.stored_files import stat
 
     top = directory.child(path) if path else directory
@@ -156,9 +156,9 @@ def list_selection(
 ) -> tuple[dict[str, File], dict[str, Source]]:
     """Return the files of a selection and their sources, by name; a single file has an empty one. Blocks."""
     from replica.datasets.content.cache import Cache
-    from replica.datasets.content.digests import digest_file, for_each
-    from replica.datasets.content.fileset import FileSet
-    from replica.datasets.content.sources import Source
+    from replica.datasets.content.publishing.digests import digest_file, for_each
+    from replica.datasets.content.reading.fileset import FileSet
+    from replica.datasets.content.storage.sources import Source
 
     cache = Cache()
 
@@ -191,8 +191,8 @@ def with_digests(artifact: Artifact, options: Mapping[str, Any] | None) -> Artif
     """
     from replica.datasets.content.cache import Cache
     from replica.datasets.content.errors import Changed, NoData
-    from replica.datasets.content.fileset import FileSet
     from replica.datasets.content.manifest import Manifest
+    from replica.datasets.content.reading.fileset import FileSet
     from replica.datasets.content.transfer import describe
 
     is_logged = artifact.uri and (artifact.type == FILE_TYPE or lists_files(artifact))

@@ -10,8 +10,8 @@ from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING
 
 from replica.datasets.content.errors import ContentError, NoData, UnsafeName
-from replica.datasets.content.listing import list_files
-from replica.datasets.content.sources import Source, absolute_uri
+from replica.datasets.content.storage.listing import list_files
+from replica.datasets.content.storage.sources import Source, absolute_uri
 from replica.metadata.identifiers import PROXY
 from replica.metadata.model import Artifact
 from replica.metadata.storage.addresses import root_uri
@@ -117,8 +117,8 @@ class ArtifactCopier:
 
 def _copy_directory(origin: Source, target: Source) -> tuple[list[File], int]:
     """Copy the files that the target lacks, and return all files and the number copied. Overwrites nothing."""
-    from replica.datasets.content.digests import ProgressMeter, digest_file
-    from replica.datasets.content.file_store import store_file
+    from replica.datasets.content.publishing.digests import ProgressMeter, digest_file
+    from replica.datasets.content.publishing.file_store import store_file
 
     if origin.path is not None and not os.path.exists(origin.path):
         raise _DirectoryNotFound

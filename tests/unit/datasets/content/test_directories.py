@@ -10,7 +10,7 @@ import pyarrow.dataset as ds
 import pytest
 
 from replica.datasets.content import ContentError, DataWarning, NoData, NotATable, manifest
-from replica.datasets.content.sources import local_path
+from replica.datasets.content.storage.sources import local_path
 
 
 def splits(data):

@@ -12,9 +12,9 @@ import pytest
 from fsspec.implementations.memory import MemoryFileSystem
 
 from replica.datasets.content import Cache, NoData, WriteFailed, download, upload
-from replica.datasets.content.download_target import staging_directory
-from replica.datasets.content.listing import list_files
-from replica.datasets.content.sources import Source
+from replica.datasets.content.reading.download_target import staging_directory
+from replica.datasets.content.storage.listing import list_files
+from replica.datasets.content.storage.sources import Source
 from tests.support.file_names import contents, make
 
 FIRST = {"config": b"1", "shards/1.bin": b"one", "old.bin": b"old", "becomes-directory": b"f", "same": b"s"}

@@ -4,8 +4,9 @@ import threading
 
 import pytest
 
-from replica.datasets.content import Changed, prefetcher
-from replica.datasets.content.sources import Source
+from replica.datasets.content import Changed
+from replica.datasets.content.reading import prefetcher
+from replica.datasets.content.storage.sources import Source
 
 COUNT = 24
 

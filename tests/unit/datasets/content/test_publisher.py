@@ -7,7 +7,8 @@ from urllib.parse import unquote, urlsplit
 import pandas as pd
 import pytest
 
-from replica.datasets.content import Changed, ContentError, NoData, TooManyParts, WrongKey, listing
+from replica.datasets.content import Changed, ContentError, NoData, TooManyParts, WrongKey
+from replica.datasets.content.storage import listing
 from replica.metadata import InvalidValue
 
 FRAME = pd.DataFrame({"x": [1, 2], "y": ["a", None]})

@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 from replica.datasets.content import Cache, Changed
-from replica.datasets.content.sources import local_path
+from replica.datasets.content.storage.sources import local_path
 
 COUNT = 101
 

@@ -14,7 +14,8 @@ import pytest
 from pyarrow import csv
 
 from replica.client import connect
-from replica.datasets.content import Cache, prefetcher
+from replica.datasets.content import Cache
+from replica.datasets.content.reading import prefetcher
 from replica.metadata import Metadata
 
 from .conftest import Handler

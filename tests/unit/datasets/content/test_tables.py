@@ -10,7 +10,7 @@ import pyarrow.compute as pc
 import pytest
 
 from replica.datasets.content import ContentError, NotATable
-from replica.datasets.content.file_reader import FileReader
+from replica.datasets.content.reading.file_reader import FileReader
 
 ROWS = """id,postcode,size,city,joined,member
 1,00123,1.50,Oslo,2024-01-05,true

@@ -17,11 +17,11 @@ from replica.datasets.content import (
     UnsafeName,
     WriteFailed,
     download,
-    sources,
     upload,
 )
 from replica.datasets.content.manifest import MANIFEST
-from replica.datasets.content.sources import local_path
+from replica.datasets.content.storage import sources
+from replica.datasets.content.storage.sources import local_path
 from tests.support.file_names import contents, make
 
 FILES = {"weights.bin": random.Random(0).randbytes(2_500_000), "sub/ü 1%#?.txt": b"x", ".hidden": b"h", "empty": b""}

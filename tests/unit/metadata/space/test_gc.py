@@ -8,7 +8,7 @@ import pytest
 from replica.atomic_files import AtomicFile
 from replica.client import connect_async
 from replica.datasets.content import upload
-from replica.datasets.content.sources import local_path
+from replica.datasets.content.storage.sources import local_path
 from replica.metadata import AsyncMetadata, InvalidValue, WrongState
 from replica.metadata.check import check
 from replica.metadata.model import now_ms

@@ -1,0 +1,164 @@
+"""Listing, writing and removal of remote files: the one place that knows how fsspec's drivers differ.
+
+All functions block, take names literally, retry transient failures, and raise as `Source.retry` does. None of them
+calls a driver's ``isfile``, ``isdir`` or ``rm``: those take an outage for a missing file, or expand patterns.
+"""
+
+from __future__ import annotations
+
+import io
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, TypeAlias
+
+from replica.datasets.content.errors import AccessDenied, NoData, WriteFailed
+from replica.datasets.content.publishing.digests import for_each
+from replica.datasets.content.storage.sources import REQUEST_BYTES, Source
+
+Info: TypeAlias = dict[str, Any]
+"""The ``name``, ``type`` and ``size`` of a file or directory, and whatever else its driver reports."""
+
+
+def stat(source: Source) -> Info:
+    """Describe a file or directory. Raises `NoData`."""
+    system, path = source.filesystem()
+    return dict(source.retry(lambda: system.info(path)))
+
+
+def require_bucket(source: Source) -> None:
+    """Raise `NoData` if a location's bucket or container does not exist."""
+    system, path = source.filesystem()
+    bucket = path.partition("/")[0]
+    try:
+        with suppress(AccessDenied):  # a credential may be limited to a prefix
+            source.retry(lambda: system.info(bucket))
+    except NoData:
+        raise NoData(f"the bucket {bucket!r} of {source.uri} does not exist: create it first") from None
+
+
+def list_directory(directory: Source) -> list[Info]:
+    """Return the files and directories in a directory; none if it is a file or missing."""
+    system, top = _resolve(directory)
+    try:
+        listing = directory.retry(lambda: system.ls(top, detail=True))
+    except NoData:
+        return []
+    return [info for info in listing if info["name"].strip("/") != top.strip("/")]
+
+
+def find_files(source: Source) -> dict[str, Info]:
+    """Return all files below a location by relative name. If the location is itself a file, its name is empty."""
+    top = _resolve(source)[1]
+    return {
+        "" if name == top else name.removeprefix(f"{top}/"): info
+        for name, info in _find(source, directories=False).items()
+        # Object stores mark a directory with an empty object whose name ends with a slash.
+        if info["type"] != "directory" and not name.endswith("/")
+    }
+
+
+def put_file(target: Source, local_path: str, **options: Any) -> None:
+    """Upload a local file. ``options`` go to the driver. Also raises `WriteFailed`."""
+    _write(target, lambda system, path: system.put_file(local_path, path, **options))
+
+
+def write_bytes(target: Source, content: bytes) -> None:
+    """Write a small file. Also raises `WriteFailed`."""
+    _write(target, lambda system, path: system.pipe_file(path, content))
+
+
+def remove_file(file: Source) -> None:
+    """Remove a file, if it exists."""
+    system, path = _resolve(file)
+    with suppress(NoData):
+        file.retry(lambda: system.rm_file(path))
+
+
+def remove_tree(source: Source) -> None:
+    """Remove a file or a directory, if it exists. In an object store, a name can be both."""
+    system, _ = _resolve(source)
+    with suppress(NoData):
+        if stat(source)["type"] != "directory":
+            remove_file(source)
+    found = _find(source, directories=True)
+
+    def remove_object(name: str) -> None:
+        with suppress(NoData):
+            source.retry(lambda: system.rm_file(name))
+
+    for_each(remove_object, [name for name, info in found.items() if info["type"] != "directory"], remote=True)
+    for name in sorted((name for name, info in found.items() if info["type"] == "directory"), reverse=True):
+        with suppress(Exception):  # the files are gone, and in most object stores their directories with them
+            system.rmdir(name)
+
+
+class RemoteReader(io.RawIOBase):
+    """An open remote file whose reads are retried."""
+
+    _file: Any = None  # `close` is also called if opening has failed
+
+    def __init__(self, source: Source) -> None:
+        system, path = source.filesystem()
+        self._source, self._position = source, 0
+        self._file = source.retry(lambda: system.open(path, "rb", block_size=REQUEST_BYTES))
+        self.size: int = source.retry(lambda: self._file.seek(0, os.SEEK_END))
+
+    def readable(self) -> bool:
+        """Return True."""
+        return True
+
+    def seekable(self) -> bool:
+        """Return True."""
+        return True
+
+    def seek(self, offset: int, whence: int = os.SEEK_SET) -> int:
+        """Set the position of the next read."""
+        self._position = offset + {os.SEEK_SET: 0, os.SEEK_CUR: self._position, os.SEEK_END: self.size}[whence]
+        return self._position
+
+    def read(self, size: int = -1, /) -> bytes:
+        """Read at most ``size`` bytes; by default the rest."""
+
+        def attempt() -> bytes:
+            self._file.seek(self._position)
+            return bytes(self._file.read(size))
+
+        chunk = self._source.retry(attempt)
+        self._position += len(chunk)
+        return chunk
+
+    def close(self) -> None:
+        """Close the driver's file."""
+        if self._file is not None:
+            self._file.close()
+        super().close()
+
+
+def _resolve(source: Source) -> tuple[Any, str]:
+    system, path = source.filesystem()
+    return system, path.rstrip("/")
+
+
+def _find(source: Source, *, directories: bool) -> dict[str, Info]:
+    """Return a location and all that is below it, by full name."""
+    system, top = _resolve(source)
+    try:
+        found = source.retry(lambda: system.find(top, withdirs=directories, detail=True))
+        if not isinstance(found, dict):  # adlfs ignores `detail` for a file
+            return {top: stat(source)}
+    except NoData:
+        return {}
+    return {name: info for name, info in found.items() if not top or f"{name}/".startswith(f"{top}/")}
+
+
+def _write(target: Source, write: Callable[[Any, str], object]) -> None:
+    system, path = target.filesystem()
+    try:
+        target.retry(lambda: write(system, path))
+    except NoData:  # SFTP and the like need the directory first
+        top = path[: path.find("/", 1)]
+        if not target.retry(lambda: system.exists(top)):  # makedirs would create a mistyped bucket
+            raise WriteFailed(f"cannot write {target.uri}: {top} does not exist. Create it first") from None
+        target.retry(lambda: system.makedirs(path.rpartition("/")[0], exist_ok=True))
+        target.retry(lambda: write(system, path))

@@ -1,0 +1,1 @@
+"""Files as tables: format detection, scans, filters, joins, data frames and workbooks."""

@@ -1,0 +1,83 @@
+"""Reading a table file or URL as rows of strings, for error detection. CSV and workbooks do not need Arrow."""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from typing import Any
+
+from msgspec.structs import replace
+
+from replica.datasets.content.connectors.registry import connector_class
+from replica.datasets.content.delimited.detection import detect
+from replica.datasets.content.delimited.dialect import read_rows
+from replica.datasets.content.errors import NotATable
+from replica.datasets.content.options import ReadOptions, Warn
+from replica.datasets.content.storage.sources import Source, file_name
+from replica.datasets.content.tables.formats import SUFFIXES, TableFile, suffix_of
+from replica.datasets.content.tables.workbooks import Sheet
+from replica.scratch_files import scratch_file
+
+
+def read_cells(location: str, options: ReadOptions, warn: Warn, cells_max: int) -> tuple[list[str], list[list[str]]]:
+    """Return the column names and rows of a table. Cells of delimited text are returned verbatim.
+
+    Raises:
+        NotATable: the file cannot be read, or has more than ``cells_max`` cells.
+        ContentError: it cannot be fetched.
+    """
+    with _local_copy(Source(location)) as path:
+        file = TableFile(file_name(location), partial(open, path, "rb"))
+        found = options.format or SUFFIXES.get(suffix_of(file.name)) or file.sniff() or "csv"
+        rows: Iterable[list[str]]
+        dialect = None
+        if found in {"csv", "text"}:
+            dialect, count = detect(file, options, warn)
+            names, rows = dialect.names, read_rows(file, dialect, count)
+        elif found == "excel":
+            sheet = Sheet(file, options.sheet, warn)
+            start, names = sheet.header(options, warn)
+            rows = sheet.rows(start, drop_empty=options.empty_rows == "drop")
+            count = len(rows)
+        else:
+            form, (count,) = connector_class(found).learn([file], options, lambda _, message: warn(message))
+            reader = connector_class(found)([file], form)
+            names = reader.schema.names
+            rows = (row for batch in reader.batches(0, list(names), None) for row in _string_rows(batch))
+        if count * len(names) > cells_max:
+            raise NotATable(f"{file.name}: has {count * len(names)} cells, more than {cells_max}: use a subset")
+        rows = list(rows)
+        if dialect is not None and options.empty_rows is None and first_empty_row(rows) is not None:
+            # In a table of one column, a quoted empty cell is a row whatever the option says.
+            others = read_rows(file, replace(dialect, drop_empty=True), count)
+            if sum(1 for _ in others) < count:
+                warn(
+                    "an empty row counts as a row: set empty_rows to keep to confirm, or to drop for labels from "
+                    "releases that skipped such rows"
+                )
+        return list(names), rows
+
+
+def first_empty_row(rows: Iterable[Iterable[str]]) -> int | None:
+    """Return the index of the first blank row, or None."""
+    return next((index for index, row in enumerate(rows) if not any(map(str.strip, row))), None)
+
+
+def _string_rows(batch: Any) -> Iterator[list[str]]:
+    for row in zip(*(column.to_pylist() for column in batch.columns), strict=True):
+        yield ["" if value is None else str(value) for value in row]
+
+
+@contextmanager
+def _local_copy(source: Source) -> Iterator[str]:
+    """Yield a path that can be read repeatedly. A URL or a pipe is copied to a temporary file."""
+    if source.path is not None and stat.S_ISREG(os.stat(source.path).st_mode):
+        yield source.path
+        return
+    with scratch_file() as copy:
+        copy.writelines(source.stream())
+        copy.flush()
+        yield copy.name

@@ -1,0 +1,142 @@
+"""Scanning a version's table: combines connector output, partition columns, declared types and filters."""
+
+from __future__ import annotations
+
+import functools
+import operator
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from replica.datasets.content.connectors.registry import FileWarn, connector_class
+from replica.datasets.content.connectors.schemas import conform, make_batch, without_views
+from replica.datasets.content.connectors.type_inference import TYPES
+from replica.datasets.content.errors import NotATable
+from replica.datasets.content.layouts.class_directories import LABEL_TYPES, ClassLabels
+from replica.datasets.content.layouts.partitions import partition_values
+from replica.datasets.content.manifest import PATH, File, Manifest
+from replica.datasets.content.tables.filters import Condition, filter_batch
+from replica.datasets.content.tables.formats import Meter, TableFile
+
+
+class Table:
+    """Reads the table that a manifest describes. ``expect`` receives the small files that a scan will open."""
+
+    def __init__(
+        self,
+        manifest: Manifest,
+        open_file: Callable[[File], Any],
+        expect: Callable[[Iterable[File]], None] = lambda _: None,
+        meter: Meter | None = None,
+    ) -> None:
+        layout = manifest.table
+        members = manifest.files if layout is None else [manifest.files[index] for index in layout.members]
+        self._members, self._expect = members, expect
+        self._files = [TableFile(file.name, functools.partial(open_file, file), meter=meter) for file in members]
+        self._connector = connector_class(manifest.format)(self._files, manifest.form)
+        self._types = manifest.options.types
+        stored = self._connector.schema
+        partitions = {} if layout is None else layout.partitions
+        self._shadowed = [name for name in partitions if name in stored.names]
+        self._labels = ClassLabels({} if layout is None else layout.classes)
+        if self._labels.names:
+            if taken := [name for name in LABEL_TYPES if name in stored.names or name in partitions]:
+                raise NotATable(f"the table already has a column {taken[0]!r}: set labels to false")
+            partitions = partitions | LABEL_TYPES
+        self._partitions = {name: kind for name, kind in partitions.items() if name not in stored.names}
+        fields = [*stored, *(pa.field(name, pa.type_for_alias(kind)) for name, kind in self._partitions.items())]
+        self.schema = pa.schema(
+            [
+                field.with_type(TYPES[self._types[field.name]]) if field.name in self._types else without_views(field)
+                for field in fields
+            ]
+        )
+        self._native = {field.name for field in stored if field.type == self.schema.field(field.name).type}
+
+    @property
+    def file_names(self) -> list[str]:
+        """The relative paths of the table's files. `batches` also gives each row's as the column `PATH`."""
+        return [file.name for file in self._files]
+
+    def check(self, warn: FileWarn) -> None:
+        """Verify declared types and partition values against the data. Raises `NotATable`."""
+        if not self.schema.names:
+            raise NotATable(f"{self._files[0].name}: is empty")
+        if unknown := [name for name in self._types if name not in self.schema.names]:
+            raise NotATable(f"types names the column {unknown[0]!r}; there are {', '.join(self.schema.names)}")
+        cast = [name for name in self._types if name not in self._native]
+        if not cast and not self._shadowed:
+            return
+        for index, file in enumerate(self._files):
+            for batch in self.batches(list(dict.fromkeys(cast + self._shadowed)), members=[index]):
+                for name in self._shadowed:
+                    if not _all_equal(batch.column(name), partition_values(file.name).get(name)):
+                        warn("", f"the column {name!r} differs from the directory names, and was read from the files")
+
+    def batches(
+        self, columns: list[str], conditions: Sequence[Condition] = (), members: Sequence[int] | None = None
+    ) -> Iterator[Any]:
+        """Yield the rows that meet all conditions, from the files at the positions ``members`` or from all."""
+        by_path = [each for each in conditions if each.columns and each.columns <= self._partitions.keys()]
+        by_row = [each for each in conditions if not any(each is other for other in by_path)]
+        needed = list(dict.fromkeys([*columns, *(name for each in by_row for name in sorted(each.columns))]))
+        by_file = {PATH: pa.field(PATH, pa.string())} if PATH not in self.schema.names else {}
+        schema = pa.schema([by_file.get(name) or self.schema.field(name) for name in needed])
+        stored = [name for name in needed if name not in self._partitions and name not in by_file]
+        pushed = all_of([each for each in by_row if each.columns <= self._native])
+        chosen = range(len(self._files)) if members is None else members
+        chosen = [index for index in chosen if self._may_match(index, by_path)] if by_path else chosen
+        # Of a file with several blocks, a scan may need only some.
+        self._expect(self._members[index] for index in chosen if len(chosen) > 1 and not self._members[index].packed)
+        try:
+            for index in chosen:
+                with self._reading(index):
+                    values = self._partition_scalars(index) | dict.fromkeys(by_file, pa.scalar(self._files[index].name))
+                    values = {name: value for name, value in values.items() if name in needed}
+                    for read in self._connector.batches(index, stored, pushed):
+                        batch = read
+                        for name, column in _repeated(values, len(read)).items():
+                            batch = batch.append_column(name, column)
+                        yield filter_batch(conform(batch, schema), all_of(by_row)).select(columns)
+        finally:
+            self._expect(())
+
+    @contextmanager
+    def _reading(self, index: int) -> Iterator[None]:
+        try:
+            yield
+        except pa.ArrowException as error:
+            raise NotATable(f"{self._files[index].name}: {error}") from None
+
+    def _may_match(self, index: int, conditions: Sequence[Condition]) -> bool:
+        """Return True if a file's partition values meet the conditions."""
+        with self._reading(index):
+            return (
+                len(filter_batch(make_batch(_repeated(self._partition_scalars(index), 1), 1), all_of(conditions))) > 0
+            )
+
+    def _partition_scalars(self, index: int) -> dict[str, Any]:
+        values = partition_values(self._files[index].name) if self._partitions else {}
+        values |= self._labels.of(self._files[index].name)
+        return {name: pa.scalar(values.get(name)).cast(self.schema.field(name).type) for name in self._partitions}
+
+
+def all_of(conditions: Sequence[Condition]) -> Any:
+    """Return the conjunction as an Arrow expression, or None if there are no conditions."""
+    return functools.reduce(operator.and_, [each.expression for each in conditions]) if conditions else None
+
+
+def _repeated(scalars: dict[str, Any], count: int) -> dict[str, Any]:
+    return {name: pa.repeat(value, count) for name, value in scalars.items()}
+
+
+def _all_equal(column: Any, text: str | None) -> bool:
+    if text is None:
+        return True
+    try:
+        return pc.all(pc.fill_null(pc.equal(column, pa.scalar(text).cast(column.type)), False)).as_py() is not False
+    except pa.ArrowException:
+        return False
