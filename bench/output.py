@@ -16,7 +16,7 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from replica.output import json_text, printable
+from replica.text.output import json_text, printable
 
 
 def literal_text(text: object, style: str = "") -> Text:

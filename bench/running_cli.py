@@ -21,7 +21,7 @@ from bench.targets import TargetError, find_target
 from bench.targets.key_space import ROOT, KeySpace, claimed
 from bench.targets.running import RunningTarget, identify
 from replica.cli.arguments import combine_options
-from replica.output import printable
+from replica.text.output import printable
 
 _RPCS: Final = {"synod": "session", "etcd": "etcd", "gateway": "etcd"}
 """The API that each ``--target`` selects."""

@@ -35,8 +35,8 @@ from deploy.local_cluster.network import ClusterNetwork
 from deploy.local_cluster.reconfiguration import Reconfigurer
 from deploy.local_cluster.shaping import LinkRoundTrip, parse_shaping
 from deploy.local_cluster.supervisor import READY_TIMEOUT_S, STOP_TIMEOUT_S, ReplicaStatus, Supervisor
-from replica.cluster_directory import default_directory
 from replica.consensus.timing import require_overridable
+from replica.files.cluster_directory import default_directory
 
 if TYPE_CHECKING:
     from replica.node.config import NodeConfig

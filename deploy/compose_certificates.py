@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from deploy.security.certificates import CertificateAuthority, CertificateError, CertificateFiles
-from replica.atomic_files import write_atomically
+from replica.files.atomic_files import write_atomically
 from replica.storage.data_directory import is_formatted, read_identity
 from replica.storage.errors import StorageError
 

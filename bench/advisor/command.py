@@ -37,7 +37,7 @@ from deploy.emulation.topology import (
     load_measured_sites,
     load_topology,
 )
-from replica.output import printable
+from replica.text.output import printable
 
 from .candidates import Candidate
 from .deployment import procedures

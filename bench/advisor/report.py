@@ -9,7 +9,7 @@ import msgspec
 
 from bench.report.style import COLOURS, INK, figure, render
 from bench.report.templating import environment
-from replica.output import printable
+from replica.text.output import printable
 
 from .summary import Summary
 

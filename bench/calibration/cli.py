@@ -11,7 +11,7 @@ import msgspec
 from bench.model.errors import ModelError
 from bench.output import print_json, print_table
 from replica.cli.arguments import Duration, OutputPath
-from replica.output import printable
+from replica.text.output import printable
 
 if TYPE_CHECKING:
     from bench.model.calibration import Calibration

@@ -21,7 +21,7 @@ from bench.figures import conditions
 from bench.figures.plan import Measurement
 from bench.figures.saved import RECORD, RESULTS, Record
 from bench.results import timestamp
-from replica.children import python_command
+from replica.system.children import python_command
 
 TIMEOUT_FACTOR: Final = 5
 """A measurement is interrupted after this multiple of its estimate."""

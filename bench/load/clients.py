@@ -18,7 +18,6 @@ import msgspec
 
 from bench.load import etcd_methods
 from bench.load.pipeline import BareClient
-from replica.addresses import split_address
 from replica.client import AsyncStore, Indefinite, SynodError, Waiter, connect_async
 from replica.client.options import Consistency
 from replica.client.store import count_failovers
@@ -42,6 +41,7 @@ from replica.kv.operations import (
 )
 from replica.rpc import Channel, RpcError, Status
 from replica.rpc.tls import TlsFiles
+from replica.text.addresses import split_address
 from replica.wire.etcd import rpc_pb2 as etcd
 
 Outcome = Literal["fail", "unknown"]

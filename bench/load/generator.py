@@ -38,7 +38,7 @@ from bench.suites.config import Load
 from bench.workloads.config import Workload
 from bench.workloads.operations import OperationStream
 from replica.client.options import Consistency
-from replica.platforms import keep_freed_memory
+from replica.system.platforms import keep_freed_memory
 
 OPEN_ATTEMPTS = 20
 OPEN_PAUSE_S = 0.25

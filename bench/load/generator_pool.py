@@ -22,7 +22,7 @@ from bench.load import clocks
 from bench.load.generator import CLOCK_REQUEST, GeneratorResult, GeneratorSpec, Progress, Start, window_of
 from bench.load.measurements import Window
 from bench.suites.config import Load
-from replica.children import python_command
+from replica.system.children import python_command
 
 READY_TIMEOUT_S: Final = 120.0
 """Timeout for connecting and preloading keys."""

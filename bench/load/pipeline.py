@@ -27,8 +27,8 @@ import lmdb
 import msgspec
 
 from bench.load.event_loop import run
-from replica.children import safe_path
 from replica.rpc import Call, Channel, Metadata, Server, Status
+from replica.system.children import safe_path
 from replica.wire.v1 import client_pb2, peer_pb2
 
 MESSAGE_BYTES_MAX: Final = 64 << 20

@@ -27,10 +27,10 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Any, Final
 
-from replica.children import python_command
 from replica.client import connect
 from replica.datasets.content import Cache
 from replica.metadata import Metadata
+from replica.system.children import python_command
 
 PIECE_BYTES: Final = 1 << 20
 

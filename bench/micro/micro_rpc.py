@@ -32,8 +32,8 @@ import grpc
 import grpc.aio
 import uvloop
 
-from replica.children import safe_path
 from replica.rpc import Call, Channel, Metadata, Server, Status
+from replica.system.children import safe_path
 
 ECHO: Final = "/bench.Echo/Echo"
 HEAD: Final = struct.Struct(">I")

@@ -31,7 +31,7 @@ from typing import Any
 import msgspec
 
 from bench.load.event_loop import run
-from replica.children import safe_path
+from replica.system.children import safe_path
 from replica.transport import (
     Accept,
     CatchUpSource,

@@ -24,11 +24,11 @@ import msgspec
 
 from bench.load.event_loop import run
 from bench.micro.harness import put_load, scratch_cluster
-from replica.children import python_command
 from replica.client import connect_async
 from replica.client.port import PortOptions
 from replica.client.transport.grpc import GrpcPort
 from replica.kv.operations import prefix_end
+from replica.system.children import python_command
 from replica.wire.typed import WIRE_VERSION, ClientFrame, Hello, Watch
 
 PREFIX: Final = b"watched/"

@@ -26,10 +26,10 @@ from typing import Final
 from bench.load.event_loop import run
 from bench.micro.throughput import cpu_times_s
 from deploy import Cluster
-from replica.children import python_command
 from replica.client import AsyncStore, connect_async
 from replica.kv.operations import KeyValue
 from replica.storage.snapshots.backup import BackupHeader, write_backup
+from replica.system.children import python_command
 
 HERE: Final = Path(__file__).resolve().parents[2]
 

@@ -27,7 +27,7 @@ from pathlib import Path
 
 from bench.micro.harness import preload, running_cluster
 from deploy import Cluster
-from replica.children import python_command
+from replica.system.children import python_command
 
 POLL_S = 0.2
 

@@ -11,7 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from bench.results import this_machine
-from replica.textfiles import TextFileError, read_text
+from replica.files.textfiles import TextFileError, read_text
 
 from .calibration import FORMAT, Calibration
 from .errors import ModelError

@@ -11,7 +11,7 @@ import click
 from bench.output import print_json, print_table
 from replica.cli.arguments import OutputPath
 from replica.cli.lazy import LazyGroup
-from replica.output import printable
+from replica.text.output import printable
 
 from .advise_options import SHARED, TREE_ONLY, ranking_options, reject_unused_options
 from .errors import ModelError

@@ -13,7 +13,7 @@ from typing import Literal, NamedTuple
 import msgspec
 
 from replica.consensus.interface import Options
-from replica.textfiles import parse_toml
+from replica.files.textfiles import parse_toml
 
 
 class Cost(NamedTuple):

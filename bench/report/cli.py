@@ -10,7 +10,7 @@ import click
 
 from bench.results import ResultsError, read_results
 from replica.cli.arguments import NumberRange, OutputPath
-from replica.output import printable
+from replica.text.output import printable
 
 if TYPE_CHECKING:
     from bench.report.compare import Side

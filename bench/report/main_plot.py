@@ -17,7 +17,7 @@ from bench.report.plot_selection import PlotSpec
 from bench.report.standings import AFFECTED_SHARE, LONGEST_WAIT, MEAN_LATENCY, THROUGHPUT, Metric, mean_of
 from bench.report.style import FAULT, Palette, figure
 from bench.report.views import LOAD_AXES, ExperimentView, PointView
-from replica.output import printable
+from replica.text.output import printable
 
 ALL_CLIENTS: Final = "all clients"
 

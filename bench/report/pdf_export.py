@@ -13,7 +13,7 @@ from bench.report.plot_selection import PlotSpec, file_name, select_plots
 from bench.report.style import Palette, in_column, render, styled
 from bench.report.views import experiments_of
 from bench.results import ResultSet
-from replica.output import printable_lines
+from replica.text.output import printable_lines
 
 COLUMN_MM: Final = 84.0
 """Column width of the ACM and IEEE two-column formats."""

@@ -29,7 +29,7 @@ from bench.report.style import INK, Palette, figure
 from bench.report.views import ExperimentView, PointView
 from bench.results import Estimate, Scalar, percentile_ms
 from bench.results.weighting import TAIL_SAMPLES_MIN, mixture, weighted_latencies
-from replica.output import printable
+from replica.text.output import printable
 
 CDF_POINTS: Final = 400
 

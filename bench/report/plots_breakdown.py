@@ -13,7 +13,7 @@ from bench.report.style import FAULT, INK, STAGE_COLOURS, Palette, figure
 from bench.report.views import ExperimentView
 from bench.results import RunResult, Scalar, Series
 from bench.results.weighting import supports
-from replica.output import printable
+from replica.text.output import printable
 
 PROCESSES_MAX: Final = 8
 """The busiest processes of a target that are shown individually."""

@@ -13,7 +13,7 @@ from bench.report.convergence import convergence_rows
 from bench.report.style import INK, Palette, figure
 from bench.report.views import ExperimentView
 from bench.results import Scalar
-from replica.output import printable
+from replica.text.output import printable
 
 
 def regions(view: ExperimentView, palette: Palette, value: Scalar) -> Any:

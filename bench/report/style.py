@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any, Final
 
-from replica.output import printable_lines
+from replica.text.output import printable_lines
 
 COLOURS: Final = ("#0072B2", "#D55E00", "#009E73", "#CC79A7", "#E69F00", "#56B4E9", "#7F3C8D", "#444444")
 MARKERS: Final = ("o", "s", "^", "D", "v", "P", "X", "*")

@@ -35,7 +35,7 @@ from bench.results import ResultsError, ResultSet, RunResult, decode_histogram, 
 from bench.results.inputs import CODE_INPUTS, INPUTS
 from bench.results.weighting import Distribution, supports, weighted_latencies
 from replica.extras import install_command
-from replica.spreadsheets import escape_formulas
+from replica.text.spreadsheets import escape_formulas
 
 Row: TypeAlias = dict[str, Any]
 

@@ -18,7 +18,7 @@ from bench.report.formatting import (
     ratio_text,
     share_text,
 )
-from replica.output import printable_lines
+from replica.text.output import printable_lines
 
 
 def environment() -> Environment:

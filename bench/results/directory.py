@@ -9,7 +9,7 @@ import msgspec
 
 from bench.results.records import FORMAT, Manifest, PlannedRun, ResultsError, RunResult
 from bench.results.weighting import reweigh_pooled
-from replica.atomic_files import write_atomically
+from replica.files.atomic_files import write_atomically
 
 MANIFEST: Final = "manifest.json"
 RUNS: Final = "runs"

@@ -16,7 +16,7 @@ from bench.runs.single_run import generate
 from bench.suites.config import ClusterShape, TargetEntry
 from bench.targets import find_target
 from bench.workloads.config import parse_workload
-from replica.threads import run_to_completion
+from replica.system.threads import run_to_completion
 
 CEILING_SECONDS: Final = 1.0
 CEILING_WARM_UP_S: Final = 0.3

@@ -27,7 +27,7 @@ from bench.suites.faults import ON_DISKS, ON_LINKS, RECONFIGURATIONS, Fault, Fau
 from deploy import Cluster, ClusterError, ClusterLayout
 from deploy.administration import admin
 from deploy.emulation.topology import load_topology
-from replica.threads import run_to_completion
+from replica.system.threads import run_to_completion
 from replica.wire.v1 import admin_pb2
 
 LEADER_WAIT_S: Final = 5.0

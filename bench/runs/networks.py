@@ -36,7 +36,7 @@ from replica.client.port import ClientStream, Port, PortOptions, StreamLost
 from replica.client.transport.grpc import GrpcPort
 from replica.kv.batches import encode_operations
 from replica.kv.operations import Get
-from replica.threads import run_to_completion
+from replica.system.threads import run_to_completion
 from replica.wire.typed import WIRE_VERSION, ClientFrame, Consistency, Hello, Read
 
 SAMPLES: Final = 10

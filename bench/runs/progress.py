@@ -11,7 +11,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 from bench.output import literal_text
 from bench.results import RunResult
 from bench.runs.planning import Plan, expected_s
-from replica.output import printable
+from replica.text.output import printable
 
 SHOWN_LOG_LINES: Final = 3
 """Of each replica of a failed run. The run's result file has more."""

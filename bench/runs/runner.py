@@ -46,9 +46,9 @@ from deploy.administration import admin
 from deploy.configuration.hosts import HostsError
 from deploy.emulation.topology import TopologyError
 from deploy.local_cluster.leftovers import remove_leftovers
-from replica.children import python_command
 from replica.client import SynodError
-from replica.threads import run_to_completion
+from replica.system.children import python_command
+from replica.system.threads import run_to_completion
 
 INTERLEAVED: Final = (
     "Runs are interleaved: each repetition runs every target at each point, with the same operations, on the same "

@@ -29,7 +29,7 @@ from bench.suites.faults import RECONFIGURATIONS, parse_faults
 from bench.targets import Target, TargetError
 from bench.targets.plugin import PluginMembers, PluginTarget, read_back
 from bench.verdicts.linearizability import check_history
-from replica.threads import run_to_completion
+from replica.system.threads import run_to_completion
 
 CHECK_TIMEOUT_S: Final = 60.0
 """Timeout of one read of the metadata check. The cluster may still be recovering from a fault."""

@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 
 from bench.results import Machine
-from replica.textfiles import TextFileError, read_text
+from replica.files.textfiles import TextFileError, read_text
 
 DEFAULT_FILE: Final = Path("data/costs.json")
 """Written by ``synod bench calibrate`` and read by simulated runs."""

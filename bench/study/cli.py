@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from replica.cli.arguments import Duration, NumberRange, OutputPath
-from replica.output import printable
+from replica.text.output import printable
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
     from bench.study.html_report import Section
-    from replica.dask_pool import DaskPool
+    from replica.system.dask_pool import DaskPool
 
 NONE: Final = "none"
 """The ``--setting`` value for the default configuration."""
@@ -159,7 +159,7 @@ def _shared_options(scale: float, seed: int, real: bool) -> list[str]:
 @contextmanager
 def _dask_pool(address: str | None) -> Iterator[DaskPool | None]:
     """Connect to the scheduler at ``address``, if any, and report its errors."""
-    from replica.dask_pool import DaskError, DaskPool
+    from replica.system.dask_pool import DaskError, DaskPool
 
     try:
         with nullcontext() if address is None else DaskPool(address, packages=("replica", "bench", "deploy")) as pool:

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from bench.results import Scalar
 from bench.simulated.simulation import THROTTLE
 from bench.suites.config import SuiteError
-from replica.textfiles import parse_toml
+from replica.files.textfiles import parse_toml
 
 BASE: Final = ""
 """The name of the default setting."""

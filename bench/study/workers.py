@@ -22,7 +22,7 @@ from bench.runs.runner import Settings, run_plans
 from bench.study.suite import COMMITS_PROTOCOL
 from bench.suites.config import Suite
 from bench.targets.simulated import COSTS_VARIABLE
-from replica.dask_pool import DaskPool
+from replica.system.dask_pool import DaskPool
 
 _Task = tuple[Suite, Plan, bytes, bool]
 """The suite, the plan, the costs file, and whether the protocol is the study's own file."""

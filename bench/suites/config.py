@@ -51,7 +51,7 @@ import msgspec
 from bench.results import Durability, Scalar
 from bench.suites.paths import resolve_paths
 from bench.workloads.config import WEIGHT_MAX, WorkloadError, format_validation_error, load_workload
-from replica.textfiles import TextFileError, is_toml_name, read_toml
+from replica.files.textfiles import TextFileError, is_toml_name, read_toml
 
 IN_FLIGHT_MAX: Final = 4096
 """The maximum number of outstanding operations per session."""

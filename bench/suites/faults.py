@@ -42,7 +42,7 @@ from typing import Any, Final, Literal, TypeAlias
 
 import msgspec
 
-from replica.textfiles import parse_scalar
+from replica.files.textfiles import parse_scalar
 
 __all__ = [
     "ON_DISKS",

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from deploy.emulation.topology import is_topology_file, split_selection
-from replica.textfiles import is_toml_name
+from replica.files.textfiles import is_toml_name
 
 FILE_FIELDS: Final = frozenset({"workload", "topology", "hosts", "protocol", "target"})
 

@@ -28,11 +28,11 @@ import psutil
 
 from bench.load.clients import Client, Credentials, EtcdClient, SessionClient
 from bench.targets.base import TargetError
-from replica.children import python_command
 from replica.client import SynodError
 from replica.client.options import Consistency
 from replica.kv.operations import Compare, Delete, DeleteRange, Get, Put, Range, Transaction, prefix_end
 from replica.rpc import RpcError
+from replica.system.children import python_command
 
 T = TypeVar("T")
 

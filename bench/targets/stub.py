@@ -12,7 +12,7 @@ from bench.results import Deployment
 from bench.suites.config import ClusterShape, TargetEntry
 from bench.targets.base import SYNOD_TUNING, Digests, Target, TargetError
 from bench.workloads.config import Workload
-from replica.children import python_command
+from replica.system.children import python_command
 
 STOP_TIMEOUT_S: Final = 5.0
 

@@ -20,7 +20,7 @@ from replica.client.port import ClientStream, PortOptions, StreamLost
 from replica.client.transport.grpc import GrpcPort
 from replica.kv.batches import decode_results, encode_operations
 from replica.kv.operations import AnyResult, Get, Got, KeyValue, Range, Ranged, ReadOperation
-from replica.output import printable
+from replica.text.output import printable
 from replica.wire.typed import WIRE_VERSION, ClientFrame, Consistency, Hello, Read
 
 KEYS_READ: Final = 256

@@ -39,7 +39,7 @@ from typing import Any, Final, Literal, TypeAlias, get_args
 import msgspec
 
 from bench.workloads.calls import Call, call_shares
-from replica.textfiles import TextFileError, is_toml_name, read_toml
+from replica.files.textfiles import TextFileError, is_toml_name, read_toml
 
 VALUE_BYTES_MIN: Final = 16
 """Every written value starts with the id of its operation."""

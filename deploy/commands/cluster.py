@@ -38,7 +38,7 @@ from replica.cli.recover import WARNING
 from replica.cli.status import describe_health, table
 from replica.cli.summaries import SummaryGroup
 from replica.consensus.interface import LEADER_REGION
-from replica.output import json_text, printable
+from replica.text.output import json_text, printable
 
 __all__ = ["cluster", "member", "parse_option"]
 

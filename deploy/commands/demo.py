@@ -13,10 +13,10 @@ import click
 from deploy.cluster import Cluster
 from deploy.commands.options import cli_errors
 from deploy.commands.signals import detach_terminal, stop_signals
-from replica.children import python_command
 from replica.cli.summaries import SummaryGroup
 from replica.extras import require
-from replica.output import printable
+from replica.system.children import python_command
+from replica.text.output import printable
 
 DIRECTORY: Final = Path("data/demo")
 PAUSE_S: Final = 0.1

@@ -31,7 +31,7 @@ from replica.cli.arguments import combine_options, timeout_option
 from replica.cli.summaries import SummaryGroup
 from replica.consensus.interface import LEADER_REGION, ConfigurationError
 from replica.node.config import spell
-from replica.output import json_text, printable
+from replica.text.output import json_text, printable
 from replica.wire.v1 import admin_pb2
 
 POLL_S: Final = 0.05

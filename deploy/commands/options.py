@@ -18,9 +18,9 @@ from deploy.administration import admin
 from deploy.administration.members import ChangeRejected, Members
 from deploy.cluster import BASE_PORT, Cluster, ClusterError, default_directory
 from deploy.drivers import DriverError
+from replica.access.passwords import environment_token
 from replica.cli.arguments import combine_options
-from replica.output import printable
-from replica.passwords import environment_token
+from replica.text.output import printable
 
 F = TypeVar("F", bound=Callable[..., Any])
 

@@ -11,7 +11,7 @@ from deploy.commands.options import ClusterTarget, cli_errors, json_option, pars
 from deploy.local_cluster.reconfiguration import SWITCH_IN_DOUBT
 from replica.cli.arguments import timeout_option
 from replica.node.config import spell
-from replica.output import json_text, printable
+from replica.text.output import json_text, printable
 
 
 @click.command()

@@ -17,7 +17,7 @@ from deploy.commands.options import base_port_option, cli_errors, parse_option
 from replica.cli import complete_backup
 from replica.cli.backup import backup_input
 from replica.cli.local_store import default_cluster_runs
-from replica.output import printable
+from replica.text.output import printable
 
 if TYPE_CHECKING:
     from replica.backup.restore import Restored

@@ -66,11 +66,11 @@ def _record(target: ClusterTarget, policy: Retention) -> None:
 def _old_metadata_prefixes(target: ClusterTarget) -> list[str]:
     """Return the prefixes of the metadata stores whose history is only in old revisions."""
     from deploy.administration.embedded_stores import find_store
+    from replica.access.teams import environment_prefix
     from replica.client import SynodError, connect
     from replica.metadata import Metadata
     from replica.metadata.storage.discovery import find_prefixes
     from replica.metadata.storage.keys import Keys
-    from replica.teams import environment_prefix
 
     if url := target.embedded_store():
         find_store(url)

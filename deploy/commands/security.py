@@ -14,15 +14,15 @@ from click.core import ParameterSource
 
 from deploy.security.certificates import DAYS, CertificateAuthority, CertificateError, canonical_host
 from deploy.security.token_file import edit_entries
-from replica.atomic_files import write_atomically
+from replica.access.passwords import hash_token
 from replica.cli.arguments import Duration
 from replica.cli.auth import with_role_option
 from replica.cli.connection import connection_options, open_store
 from replica.cli.exit_status import exit_on_error
+from replica.files.atomic_files import write_atomically
+from replica.files.textfiles import TextFileError, read_text
 from replica.kv.auth.records import Token
-from replica.output import json_text, printable
-from replica.passwords import hash_token
-from replica.textfiles import TextFileError, read_text
+from replica.text.output import json_text, printable
 
 TOKEN_BYTES = 32
 LOOPBACK = ("localhost", "127.0.0.1", "::1")

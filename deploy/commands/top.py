@@ -22,7 +22,7 @@ from replica.cli.status import describe_health, table
 from replica.client.errors import InvalidArgument
 from replica.client.status import warnings_of
 from replica.client.transport.grpc import parse_endpoints
-from replica.output import json_text
+from replica.text.output import json_text
 from replica.wire.v1 import admin_pb2
 
 CLEAR = "\x1b[H\x1b[J"

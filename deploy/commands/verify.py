@@ -12,7 +12,7 @@ from deploy.administration import admin
 from deploy.administration.members import LEADER_TIMEOUT_S
 from deploy.commands.options import ClusterTarget, cli_errors, json_option, target_options
 from replica.cli.arguments import Duration
-from replica.output import json_text, printable
+from replica.text.output import json_text, printable
 from replica.wire.v1 import admin_pb2
 
 DIFFER: Final = 4

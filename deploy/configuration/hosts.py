@@ -23,7 +23,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from deploy.emulation.topology import Topology
-from replica.textfiles import TextFileError, read_toml
+from replica.files.textfiles import TextFileError, read_toml
 
 Role: TypeAlias = Literal["replicas", "clients"]
 

@@ -13,10 +13,10 @@ from typing import Any, Literal
 import msgspec
 
 from deploy.configuration.hosts import Host
-from replica.addresses import host_of
-from replica.atomic_files import write_atomically
-from replica.cluster_directory import LAYOUT_FILE
-from replica.textfiles import TextFileError, read_text
+from replica.files.atomic_files import write_atomically
+from replica.files.cluster_directory import LAYOUT_FILE
+from replica.files.textfiles import TextFileError, read_text
+from replica.text.addresses import host_of
 
 FILE_NAME = LAYOUT_FILE
 CERTIFICATES = "certs"

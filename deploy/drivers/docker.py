@@ -34,8 +34,8 @@ from deploy.drivers.base import HOST, Driver, DriverError, routed_subnets
 from deploy.drivers.engine import docker, docker_command, run
 from deploy.emulation.disk_faults import set_sync_delay
 from deploy.emulation.topology import is_topology_file, split_selection
-from replica.addresses import split_address
 from replica.consensus.registry import BUILT_IN
+from replica.text.addresses import split_address
 
 DEFAULT_IMAGE: Final = "synod:local"
 LABEL: Final = "synod.cluster"

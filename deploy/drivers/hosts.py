@@ -31,7 +31,7 @@ from deploy.drivers.docker import CLIENT_PORT, METRICS_PORT, PEER_PORT, DockerDr
 from deploy.drivers.engine import docker
 from deploy.emulation import netem
 from deploy.emulation.topology import format_topology, is_topology_file, load_topology
-from replica.addresses import split_address
+from replica.text.addresses import split_address
 
 T = TypeVar("T")
 

@@ -28,7 +28,7 @@ from deploy.configuration.layout import ClusterLayout, PlaceLayout, ReplicaLayou
 from deploy.drivers.base import Driver, DriverError
 from deploy.drivers.docker import CLIENT_PORT, METRICS_PORT, PEER_PORT, address_of, free_subnet
 from deploy.drivers.process import ProcessDriver
-from replica.children import python_command
+from replica.system.children import python_command
 
 COMMAND_TIMEOUT_S: Final = 120.0
 GONE_TIMEOUT_S: Final = 10.0

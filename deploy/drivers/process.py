@@ -20,7 +20,7 @@ from deploy.configuration.layout import CERTIFICATES, ClusterLayout, ReplicaLayo
 from deploy.configuration.node_config import render
 from deploy.drivers.base import Driver, DriverError
 from deploy.emulation import disk_faults
-from replica.children import python_command
+from replica.system.children import python_command
 
 POLL_S = 0.02
 

@@ -16,9 +16,9 @@ from pathlib import Path
 from typing import Final
 
 from deploy.drivers.base import DriverError
-from replica.children import python_command
 from replica.consensus.registry import BUILT_IN, GROUP
 from replica.plugin_files import MODULE_PREFIX, neighbours_of
+from replica.system.children import python_command
 
 ROOT: Final = "/opt/protocol"
 SITE: Final = f"{ROOT}/site"

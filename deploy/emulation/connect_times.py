@@ -8,7 +8,7 @@ from typing import Final
 
 import msgspec
 
-from replica.addresses import split_address
+from replica.text.addresses import split_address
 
 _PROGRAM: Final = """
 import json, socket, sys, time

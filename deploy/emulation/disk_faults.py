@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from replica.children import python_command
+from replica.system.children import python_command
 
 HUNG: Final = math.inf
 """The delay of a disk whose syncs do not return."""

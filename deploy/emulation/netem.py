@@ -29,7 +29,7 @@ from typing import Any, Final
 import msgspec
 
 from deploy.emulation.topology import OneWayLink
-from replica.addresses import split_address
+from replica.text.addresses import split_address
 
 NO_NETEM: Final = "this kernel has no netem"
 

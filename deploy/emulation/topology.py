@@ -37,7 +37,7 @@ import msgspec
 import tomli_w
 
 from deploy.emulation.ping_tables import PingTableError, parse_pings
-from replica.textfiles import TextFileError, is_toml_name, parse_toml, read_text
+from replica.files.textfiles import TextFileError, is_toml_name, parse_toml, read_text
 
 NAMES_SHOWN_MAX: Final = 50
 

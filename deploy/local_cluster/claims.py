@@ -17,12 +17,12 @@ from typing import BinaryIO, Final
 import msgspec
 
 from deploy.configuration.layout import ClusterLayout
-from replica.atomic_files import (
+from replica.files.atomic_files import (
     AtomicFile,
     write_locked,
 )
-from replica.file_locks import lock
-from replica.platforms import home
+from replica.files.file_locks import lock
+from replica.system.platforms import home
 
 ENGINE_VARIABLES: Final = ("DOCKER_HOST", "DOCKER_CONTEXT")
 

@@ -26,9 +26,9 @@ from deploy.drivers.base import HOST
 from deploy.emulation.topology import TopologyError, load_topology
 from deploy.local_cluster.claims import Claim
 from deploy.local_cluster.shaping import ShapingError
-from replica.addresses import host_of
+from replica.access.passwords import environment_token
 from replica.consensus.interface import ConfigurationError
-from replica.passwords import environment_token
+from replica.text.addresses import host_of
 
 if TYPE_CHECKING:
     from replica.node.config import NodeConfig

@@ -23,8 +23,8 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from replica.atomic_files import write_atomically
 from replica.extras import install_command
+from replica.files.atomic_files import write_atomically
 from replica.transport.security import replica_name
 
 if TYPE_CHECKING:

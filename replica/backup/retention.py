@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from replica.file_locks import lock_if_supported
+from replica.files.file_locks import lock_if_supported
 from replica.storage.snapshots.backup import BackupError, BackupHeader, BackupReader
 
 _NAME: Final = re.compile(r"synod-\d{8}T\d{6}\.\d{6}Z\.backup")

@@ -15,7 +15,7 @@ from replica.cli.arguments import Duration
 from replica.cli.connection import connection_options, open_store
 from replica.cli.exit_status import EXIT_STATUS_HELP, exit_on_error
 from replica.cli.summaries import SummaryGroup
-from replica.output import json_text, printable
+from replica.text.output import json_text, printable
 
 if TYPE_CHECKING:
     from replica.client import Auth
@@ -398,7 +398,7 @@ def login(
     name: str, hours: float, roles: tuple[str, ...], password_stdin: bool, as_json: bool, **connection: Any
 ) -> None:
     """Prompt for a user's password, and print a login token for SYNOD_TOKEN."""
-    from replica.passwords import password_token
+    from replica.access.passwords import password_token
 
     connection["token"] = password_token(name, _read_password(name, password_stdin=password_stdin, new=False) or "")
     with exit_on_error(as_json=as_json), open_store(**connection) as store:
@@ -418,7 +418,7 @@ def logout(cluster: Auth) -> Report:
 @connection_options
 def passwd(name: str, password_stdin: bool, as_json: bool, **connection: Any) -> None:
     """Change your own password, given the old one. Your login tokens end."""
-    from replica.passwords import password_token
+    from replica.access.passwords import password_token
 
     connection["token"] = password_token(name, _read_password(name, password_stdin=password_stdin, new=False) or "")
     password = _read_password(name, password_stdin=password_stdin, label="New password") or ""
@@ -452,7 +452,7 @@ def create_token(
 
     Unless you give your password or are an administrator, it ends with the token that you use now.
     """
-    from replica.passwords import parse_password_token, password_token
+    from replica.access.passwords import parse_password_token, password_token
 
     if login:
         password = _read_password(login, password_stdin=password_stdin, new=False)

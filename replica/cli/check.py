@@ -12,7 +12,7 @@ import msgspec
 
 from replica.cli.arguments import Duration, OutputPath
 from replica.cli.lazy import one_line
-from replica.output import json_text, printable
+from replica.text.output import json_text, printable
 from replica.verification.checker import MODELS, UnknownModel, check, find_model, gc_disabled
 from replica.verification.diagram import draw_report
 from replica.verification.edn import jepsen_lines, knossos_files, porcupine_lines

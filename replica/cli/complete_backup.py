@@ -15,7 +15,7 @@ import click
 from replica.cli.connection import open_store
 from replica.cli.exit_status import FAILED, exit_on_error, fail
 from replica.cli.local_store import require_local_store
-from replica.output import json_text, printable
+from replica.text.output import json_text, printable
 
 if TYPE_CHECKING:
     from replica.backup.complete.creation import CompleteReport

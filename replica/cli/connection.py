@@ -16,7 +16,7 @@ DEFAULT_ENDPOINTS: Final = "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003"
 
 
 def _default_token() -> str:
-    from replica.passwords import environment_token
+    from replica.access.passwords import environment_token
 
     return environment_token()
 

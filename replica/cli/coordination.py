@@ -13,7 +13,7 @@ from replica.cli.arguments import Duration
 from replica.cli.connection import connection_options, open_store
 from replica.cli.exit_status import EXIT_STATUS_HELP, exit_on_error
 from replica.cli.summaries import SummaryGroup
-from replica.output import printable
+from replica.text.output import printable
 
 if TYPE_CHECKING:
     from replica.kv.operations import LeaseDescribed, WatchBatch

@@ -15,7 +15,7 @@ import click
 from click.core import ParameterSource
 from click.decorators import FC
 
-from replica.teams import environment_prefix, is_team_name, team_prefix
+from replica.access.teams import environment_prefix, is_team_name, team_prefix
 
 PREFIX: Final = "SYNOD_"
 

@@ -9,7 +9,7 @@ from typing import Final, NoReturn
 
 import click
 
-from replica.output import json_text, printable
+from replica.text.output import json_text, printable
 
 DONE: Final = 0
 FAILED: Final = 1

@@ -18,8 +18,8 @@ import click
 
 from replica import extras
 from replica.cli.summaries import SummaryGroup
-from replica.output import printable, printable_message
 from replica.plugins import entry_points
+from replica.text.output import printable, printable_message
 
 DEBUG_VARIABLE = "SYNOD_DEBUG"
 """Set to 1, it lets an unexpected exception through with its traceback."""

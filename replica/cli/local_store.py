@@ -8,10 +8,10 @@ from typing import Any, Final
 import click
 from click.core import ParameterSource
 
-from replica.addresses import split_address
 from replica.cli.connection import DEFAULT_ENDPOINTS
-from replica.cluster_directory import default_directory, is_in_service
-from replica.output import printable
+from replica.files.cluster_directory import default_directory, is_in_service
+from replica.text.addresses import split_address
+from replica.text.output import printable
 
 PROBE_TIMEOUT_S: Final = 0.5
 

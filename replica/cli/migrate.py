@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
-from replica.addresses import split_address
 from replica.cli.connection import connection_options
 from replica.cli.exit_status import EXIT_STATUS_HELP, FAILED, exit_on_error
 from replica.cli.summaries import SummaryGroup
-from replica.output import json_text, printable
+from replica.text.addresses import split_address
+from replica.text.output import json_text, printable
 
 if TYPE_CHECKING:
     from replica.gateways.etcd.migration import Etcd, Report, Snapshot, Synod

@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 
 from replica.cli.exit_status import USAGE, fail
-from replica.output import printable
+from replica.text.output import printable
 
 WARNING = """\
 This gives up on the replicas {lost}. Writes that none of the survivors has on its disk are lost, \

@@ -11,7 +11,7 @@ from replica.client import Auth, Unsupported
 from replica.kv.auth.people import address_in_name, base_name, find_person, restriction_of
 from replica.kv.auth.records import EXTERNAL_PREFIX, Person, Restriction
 from replica.kv.operations import AuthDetails, People
-from replica.output import printable
+from replica.text.output import printable
 
 
 def read_details(cluster: Auth) -> AuthDetails:

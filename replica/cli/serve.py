@@ -26,7 +26,7 @@ import click
 
 from replica.cli.arguments import combine_options
 from replica.cli.exit_status import USAGE, fail
-from replica.output import printable
+from replica.text.output import printable
 
 # The options of both commands; each sets a configuration field.
 _options = combine_options(

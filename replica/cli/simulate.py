@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 import click
 import msgspec
 
-from replica.children import safe_path
 from replica.cli.arguments import OutputPath
-from replica.output import printable_message
+from replica.system.children import safe_path
+from replica.text.output import printable_message
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -333,8 +333,8 @@ def _parse_options(spec: Any, options: tuple[str, ...]) -> dict[str, Any]:
 
 
 def _read_plan(path: Path) -> Plan:
+    from replica.files.textfiles import TextFileError, read_text
     from replica.simulation import Plan
-    from replica.textfiles import TextFileError, read_text
 
     try:
         return msgspec.json.decode(read_text(path), type=Plan)
@@ -442,7 +442,7 @@ def _results(
     """Yield the outcomes in the order of the seeds, wherever they run, and the number of parallel jobs."""
     tasks = ((settings, seed) for seed in seeds)
     if scheduler is not None:
-        from replica.dask_pool import DaskError, DaskPool
+        from replica.system.dask_pool import DaskError, DaskPool
 
         try:
             with DaskPool(scheduler, plug_ins=[settings.protocol, *filter(None, [settings.checker])]) as workers:

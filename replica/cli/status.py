@@ -10,7 +10,7 @@ import click
 
 from replica.cli.connection import connection_options, open_store
 from replica.cli.exit_status import NOT_DONE, exit_on_error
-from replica.output import json_text, printable
+from replica.text.output import json_text, printable
 
 if TYPE_CHECKING:
     from replica.client import ReplicaStatus

@@ -48,7 +48,7 @@ _PR_SET_CHILD_SUBREAPER: Final = 36
 
 def start(command: Sequence[str], environment: Mapping[str, str]) -> subprocess.Popen[bytes]:
     """Start a command, on Linux under a supervisor that passes on signals and the exit status. Raises `OSError`."""
-    from replica.children import python_command  # only the wrapper can import Synod
+    from replica.system.children import python_command  # only the wrapper can import Synod
 
     if sys.platform != "linux":
         return subprocess.Popen(command, env=environment)

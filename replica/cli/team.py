@@ -1,4 +1,4 @@
-"""`synod team`: creates the roles, the metadata store and the place for files of a team (`replica.teams`)."""
+"""`synod team`: creates the roles, the metadata store and the place for files of a team (`replica.access.teams`)."""
 
 from __future__ import annotations
 
@@ -10,12 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from replica.cli.auth import Report, auth_command, print_report
-from replica.cli.connection import connection_options, open_store
-from replica.cli.exit_status import EXIT_STATUS_HELP, exit_on_error
-from replica.cli.summaries import SummaryGroup
-from replica.cli.team_space import file_errors, remove, usage
-from replica.teams import (
+from replica.access.teams import (
     NAME_CHARACTERS_MAX,
     is_team_name,
     maintainer_role,
@@ -27,6 +22,11 @@ from replica.teams import (
     team_roles,
     teams_of,
 )
+from replica.cli.auth import Report, auth_command, print_report
+from replica.cli.connection import connection_options, open_store
+from replica.cli.exit_status import EXIT_STATUS_HELP, exit_on_error
+from replica.cli.summaries import SummaryGroup
+from replica.cli.team_space import file_errors, remove, usage
 
 if TYPE_CHECKING:
     from replica.cli.roster import Roster

@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from replica.access.teams import is_team_name, teams_of
 from replica.cli.auth import Report, print_report
 from replica.cli.connection import connection_options, open_store
 from replica.cli.exit_status import EXIT_STATUS_HELP, FAILED, NOT_FOUND, exit_on_error, fail
 from replica.cli.status import table
-from replica.output import printable
-from replica.teams import is_team_name, teams_of
+from replica.text.output import printable
 
 if TYPE_CHECKING:
     from replica.client import Store

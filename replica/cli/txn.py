@@ -11,8 +11,8 @@ import msgspec
 
 from replica.cli.connection import connection_options, open_store
 from replica.cli.exit_status import CONDITION, EXIT_STATUS_HELP, exit_on_error
+from replica.files.textfiles import decode_text
 from replica.kv import operations as kv
-from replica.textfiles import decode_text
 
 DOCUMENT_BYTES_MAX: Final = 8 * kv.OPERATION_BYTES_MAX
 """No longer document can encode a valid transaction, since a byte takes at most six characters in JSON."""

@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Protocol, cast
 
+from replica.access.passwords import hash_password, hash_token, new_token
 from replica.client.arguments import as_bool, as_seconds
 from replica.client.errors import AuthChangeFailed, InvalidArgument, Unsupported
 from replica.client.options import Consistency, Options
@@ -26,7 +27,6 @@ from replica.kv.auth.records import (
 )
 from replica.kv.batches import MalformedOperation, check_operation
 from replica.kv.features import LEVEL_5
-from replica.passwords import hash_password, hash_token, new_token
 from replica.wire import typed as wire
 
 __all__ = [

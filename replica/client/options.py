@@ -8,10 +8,10 @@ from typing import Any, Final, Literal, TypeAlias, TypedDict
 
 import msgspec
 
+from replica.access.passwords import password_token
 from replica.client.arguments import as_seconds
 from replica.client.errors import InvalidArgument
 from replica.client.transport.interface import PortOptions
-from replica.passwords import password_token
 from replica.wire.typed import Consistency as WireConsistency
 
 Consistency: TypeAlias = Literal["linearizable", "stale", "read-index", "log", "lease", "quorum"]

@@ -20,8 +20,8 @@ from replica.client.transport.interface import (
     PortOptions,
     StreamLost,
 )
-from replica.platforms import RUNS_REPLICAS
 from replica.plugins import entry_points
+from replica.system.platforms import RUNS_REPLICAS
 
 __all__ = [
     "ENTRY_POINT_GROUP",

@@ -14,7 +14,6 @@ from typing import Any, Final, cast
 import uvicorn
 from prometheus_client import start_http_server
 
-from replica.addresses import join_address, split_address
 from replica.client.errors import InvalidArgument
 from replica.console.app import create_app
 from replica.console.monitoring.metrics import ConsoleMetrics
@@ -22,6 +21,7 @@ from replica.console.monitoring.readiness import Readiness
 from replica.console.settings import Settings, is_loopback
 from replica.console.web.certificates import expiry_of, reloading_context
 from replica.console.web.coalescing import CoalescingProtocol
+from replica.text.addresses import join_address, split_address
 
 CHECK_INTERVAL_S: Final = 5.0
 """How often the readiness checks run for the metrics."""

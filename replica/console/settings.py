@@ -9,9 +9,9 @@ from urllib.parse import SplitResult, urlsplit
 
 import msgspec
 
-from replica.addresses import host_of
 from replica.client.artifact_roots import console_url_problem
 from replica.client.errors import InvalidArgument
+from replica.text.addresses import host_of
 
 LOOPBACK: Final = frozenset({"127.0.0.1", "::1", "localhost"})
 

@@ -14,7 +14,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from replica.atomic_files import TEMPORARY_SUFFIX, AtomicFile
+from replica.files.atomic_files import TEMPORARY_SUFFIX, AtomicFile
 
 PARTIAL_AGE_MAX_S: Final = 3600
 """An older partial file is assumed to belong to a killed process."""

@@ -46,7 +46,7 @@ from replica.metadata.storage.codec import decode_object, decode_type
 from replica.metadata.storage.database import PREFIX, Database
 from replica.metadata.storage.keys import ALIAS, KIND_AT_SOURCE, LAYOUT_3, leading_id, trailing_id, type_number
 from replica.metadata.traces.check import record_faults
-from replica.output import printable
+from replica.text.output import printable
 
 FAULTS_MAX: Final = 1000
 """Faults whose descriptions are kept; the rest are only counted."""

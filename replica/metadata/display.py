@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from replica.extras import install_command
 from replica.metadata.errors import MissingLibrary
-from replica.output import html_text, printable
+from replica.text.output import html_text, printable
 
 if TYPE_CHECKING:
     import pandas as pd

@@ -10,6 +10,7 @@ from pathlib import Path
 from types import EllipsisType
 from typing import TYPE_CHECKING, Any, TypeVar, Unpack
 
+from replica.access.passwords import environment_token
 from replica.client import AsyncStore, Store
 from replica.client.options import OptionFields, Options, make_options
 from replica.client.port import scheme_of
@@ -43,7 +44,6 @@ from replica.metadata.tracking.recorder import validate_params
 from replica.metadata.tracking.run import Run, run_config
 from replica.metadata.tracking.settings import LOCAL_URL, local_store, logger
 from replica.metadata.tracking.starter import RunSpec
-from replica.passwords import environment_token
 
 if TYPE_CHECKING:
     import pandas as pd

@@ -15,8 +15,8 @@ from typing import Any, Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
-from replica.asset_names import split_name
 from replica.metadata import display
+from replica.text.asset_names import split_name
 
 Kind: TypeAlias = Literal["artifact", "execution", "context"]
 KINDS: Final[tuple[Kind, ...]] = ("artifact", "execution", "context")

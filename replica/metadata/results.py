@@ -13,7 +13,7 @@ import msgspec
 
 from replica.metadata import display
 from replica.metadata.model import AnyObject, Edge, Execution, MetricSummary, Point
-from replica.output import printable
+from replica.text.output import printable
 
 if TYPE_CHECKING:
     import pandas as pd

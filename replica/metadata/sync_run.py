@@ -9,7 +9,6 @@ from contextlib import suppress
 from types import TracebackType
 from typing import Any, Concatenate, ParamSpec, Protocol, Self, overload
 
-from replica.asset_names import split_name
 from replica.client import AsyncStore, Store
 from replica.client.errors import Closed, SynodError
 from replica.datasets.interfaces import OpenedVersion
@@ -25,6 +24,7 @@ from replica.metadata.tracking.processes.worker import Participant
 from replica.metadata.tracking.recorder import Recorder
 from replica.metadata.tracking.run import Run
 from replica.metadata.tracking.starter import RunStarter
+from replica.text.asset_names import split_name
 
 P = ParamSpec("P")
 

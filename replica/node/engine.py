@@ -31,8 +31,8 @@ from replica.kv.objects import ObjectMachine, Part
 from replica.kv.objects.session_ids import SessionIdGenerator
 from replica.kv.operations import KEY_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, VALUE_BYTES_MAX, AnyOperation, AnyResult
 from replica.peering.learners import Learners
-from replica.platforms import now
 from replica.storage.errors import StorageError
+from replica.system.platforms import now
 from replica.wire import typed as wire
 
 from .availability import Availability, Condition

@@ -13,8 +13,8 @@ from collections.abc import Callable, Iterable
 from contextvars import ContextVar
 from typing import Final
 
-from replica.addresses import host_of
 from replica.rpc.link import SocketAddress
+from replica.text.addresses import host_of
 from replica.wire import typed as wire
 
 from .config import NodeConfig

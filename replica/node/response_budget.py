@@ -11,7 +11,7 @@ import asyncio
 from collections import deque
 from typing import Final
 
-from replica.platforms import release_freed_memory
+from replica.system.platforms import release_freed_memory
 
 FIRST_BYTES: Final = 4 << 20
 """The initial reservation. A response that needs more counts as large."""

@@ -15,10 +15,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from replica.atomic_files import write_atomically
-from replica.file_locks import lock_if_supported
+from replica.files.atomic_files import write_atomically
+from replica.files.file_locks import lock_if_supported
 from replica.ownership.process import Liveness, ProcessRecord
-from replica.platforms import flush
+from replica.system.platforms import flush
 
 OWNER_FILE: Final = "OWNER"
 """Temporary files, and the records of takeovers, have this prefix."""

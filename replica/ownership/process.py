@@ -12,8 +12,8 @@ from typing import Final, NamedTuple, Self
 
 import msgspec
 
-from replica.output import printable
 from replica.ownership import mounts
+from replica.text.output import printable
 
 RECORD_BYTES: Final = 512
 """Records are padded to one size, so that a host which has cached the size of one reads all of the next."""

@@ -6,7 +6,7 @@ import asyncio
 import ssl
 from typing import Any, Self
 
-from replica.addresses import split_address
+from replica.text.addresses import split_address
 
 from .bounds import CLOSE_TIMEOUT_S, CONNECT_TIMEOUT_S, KEEPALIVE_INTERVAL_S, KEEPALIVE_TIMEOUT_S, MESSAGE_BYTES_MAX
 from .call import Call

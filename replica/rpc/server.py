@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Any, Final
 
-from replica.addresses import PORT_MAX, split_address
+from replica.text.addresses import PORT_MAX, split_address
 
 from .bounds import (
     ACCEPT_PAUSE_S,

@@ -18,7 +18,7 @@ import msgspec
 
 from replica.consensus.interface import Frontier
 from replica.driver.manifest import META_TABLE, SnapshotManifest
-from replica.file_locks import LocksUnsupported, lock
+from replica.files.file_locks import LocksUnsupported, lock
 from replica.kv.layout import CorruptState
 from replica.kv.long_keys import LongKeyReader
 from replica.kv.machine import StateMachine, has_meta

@@ -21,7 +21,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from replica.file_locks import lock_if_supported
+from replica.files.file_locks import lock_if_supported
 
 from .data_directory import COMPATIBLE_FORMAT, DataDirectory, Identity, read_identity, upgrade_format
 from .disk.files import FILE_MODE, sync_directory

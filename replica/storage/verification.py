@@ -17,7 +17,7 @@ from typing import Final
 
 import msgspec
 
-from replica.children import package_environment, python_command
+from replica.system.children import package_environment, python_command
 
 from .errors import CorruptStorage, StorageError
 

@@ -12,10 +12,10 @@ from typing import Any
 
 import msgspec
 
-from replica.addresses import PORT_MAX, split_address, split_list
 from replica.consensus.interface import ReplicaId
 from replica.rpc import Call, Channel, ListenError, Server, Status
 from replica.rpc.server import AcceptHttp
+from replica.text.addresses import PORT_MAX, split_address, split_list
 from replica.wire.typed import CompareRequest, SnapshotRequest
 
 from .bounds import GRPC_MESSAGE_BYTES_MAX, KEEPALIVE_INTERVAL_S, KEEPALIVE_TIMEOUT_S

@@ -22,7 +22,7 @@ import msgspec
 from replica.consensus.interface import Frontier, ReplicaId
 from replica.kv.features import BASE_LEVEL
 from replica.rpc import RpcError, Status
-from replica.threads import run_to_completion
+from replica.system.threads import run_to_completion
 from replica.wire.typed import PEER, LearnChunk, LearnRequest, SnapshotChunk, SnapshotRequest, peer_stub
 
 from .bounds import (

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from replica.output import html_text
+from replica.text.output import html_text
 
 from .history import History, Operation
 from .verdict import Method, Report, Verdict, Violation

@@ -38,7 +38,7 @@ from typing import Any, BinaryIO, Final, Literal, TypeAlias
 
 import msgspec
 
-from replica.textfiles import TextFileError, decode_text, has_bom
+from replica.files.textfiles import TextFileError, decode_text, has_bom
 
 FORMAT: Final = "synod-history"
 VERSION: Final = 1

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from deploy import Cluster
-from replica.children import python_command
+from replica.system.children import python_command
 from tests.support.containers import PROJECT
 
 
@@ -64,5 +64,5 @@ def test_no_module_starts_the_interpreter_by_itself():
     sources = [path for package in ("replica", "bench", "deploy") for path in (PROJECT / package).rglob("*.py")]
     direct = {path.name for path in sources if re.search(r"[\[(,]\s*sys\.executable,", path.read_text())}
     # A Dask worker may lack Synod, so the code that is sent to it passes -P itself.
-    assert '[sys.executable, "-P", ' in (PROJECT / "replica/dask_pool.py").read_text()
-    assert direct == {"children.py", "extras.py", "dask_pool.py"}, "use replica.children.python_command"
+    assert '[sys.executable, "-P", ' in (PROJECT / "replica/system/dask_pool.py").read_text()
+    assert direct == {"children.py", "extras.py", "dask_pool.py"}, "use replica.system.children.python_command"

@@ -13,7 +13,7 @@ import synod
 from replica.cli.md import group
 from replica.console import create_app
 from replica.metadata.index import engine
-from replica.platforms import home
+from replica.system.platforms import home
 from tests.support.index_faults import IndexFiles
 
 MLFLOW = "/api/2.0/mlflow/"

@@ -10,7 +10,7 @@ import asyncio
 from weakref import WeakKeyDictionary
 
 from replica.node import engine
-from replica.platforms import now
+from replica.system.platforms import now
 
 TICK_S = 0.025
 

@@ -9,8 +9,8 @@ from anyio.from_thread import start_blocking_portal
 from click.testing import CliRunner
 
 import synod
+from replica.access.teams import team_prefix
 from replica.cli import main
-from replica.teams import team_prefix
 from tests.integration.console.support import served
 from tests.support.mlflow_routes import API
 from tests.support.nodes import shared_nodes

@@ -4,9 +4,9 @@ import random
 
 import pytest
 
-from replica.addresses import host_of, join_address, split_address
 from replica.client import InvalidArgument
 from replica.client.transport.grpc import parse_endpoints
+from replica.text.addresses import host_of, join_address, split_address
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from replica.asset_names import looks_like_version, part_name, rename_asset, split_name, without_model_version
+from replica.text.asset_names import looks_like_version, part_name, rename_asset, split_name, without_model_version
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -47,4 +47,4 @@ def test_one_module_parses_the_names_of_versions_and_aliases():
     sources = [path for package in ("replica", "deploy", "bench", "synod") for path in (ROOT / package).rglob("*.py")]
     sources += (ROOT / "replica").rglob("*.html")
     parsers = {path.relative_to(ROOT).as_posix() for path in sources if PARSER.search(path.read_text(encoding="utf-8"))}
-    assert parsers - OTHER_SYNTAXES.keys() == {"replica/asset_names.py"}
+    assert parsers - OTHER_SYNTAXES.keys() == {"replica/text/asset_names.py"}

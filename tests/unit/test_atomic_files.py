@@ -10,8 +10,8 @@ import pytest
 from click.testing import CliRunner
 
 from deploy.commands.security import token
-from replica import atomic_files
-from replica.atomic_files import AtomicFile, write_atomically, write_locked
+from replica.files import atomic_files
+from replica.files.atomic_files import AtomicFile, write_atomically, write_locked
 from replica.metadata.transfer.files import exported_to
 from replica.storage.disk.files import write_file
 
@@ -50,7 +50,7 @@ def test_the_content_is_flushed_before_the_rename_and_the_directory_after_it(pat
     assert contents(path.parent) == {"file": b"newest"}
 
 
-@pytest.mark.parametrize("step", ["os.fchmod", "replica.atomic_files.flush", "os.replace"])
+@pytest.mark.parametrize("step", ["os.fchmod", "replica.files.atomic_files.flush", "os.replace"])
 def test_a_failed_step_leaves_only_the_old_file(path, monkeypatch, step):
     path.chmod(0o644)
     monkeypatch.setattr(step, fail)

@@ -163,8 +163,8 @@ def test_verify_refuses_a_negative_timeout_and_takes_zero_for_its_default(monkey
         timeouts.append(timeout_s)
         return VerifyReply()
 
-    monkeypatch.setattr("deploy.verify_cli._coordinator", lambda _target: "")
-    monkeypatch.setattr("deploy.verify_cli.admin.verify", verify)
+    monkeypatch.setattr("deploy.commands.verify._coordinator", lambda _target: "")
+    monkeypatch.setattr("deploy.commands.verify.admin.verify", verify)
     command = ["verify", "--endpoints", "127.0.0.1:20001", "--timeout"]
     assert [CliRunner().invoke(main, [*command, value]).exit_code for value in ("-1", "0", "5")] == [2, 0, 0]
     assert timeouts == [600, 5]

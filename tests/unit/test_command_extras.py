@@ -40,7 +40,7 @@ FEATURES = {
     "replica.console.pages.data:_read_data": ("data", "explore-data"),
     "replica.console.auth.identity_provider:": ("oidc", "single-sign-on"),
     "replica.node.clients.id_tokens:": ("oidc", "single-sign-on"),
-    "replica.dask_pool:DaskPool": ("dask", "many-hosts"),
+    "replica.system.dask_pool:DaskPool": ("dask", "many-hosts"),
     "replica.datasets.content.data:Data": ("data", "datasets"),
     "replica.datasets.content.publishing.file_store:_put": ("data", "datasets"),
     "replica.gateways.etcd.http1:": ("etcd", "etcd"),

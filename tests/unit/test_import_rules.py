@@ -121,18 +121,18 @@ def test_the_metadata_store_is_written_against_the_client_alone():
         "replica.metadata",
         "replica.client",
         "replica.kv.operations",
-        "replica.output",
-        "replica.children",
+        "replica.text.output",
+        "replica.system.children",
         "replica.extras",
-        "replica.textfiles",
-        "replica.passwords",
-        "replica.platforms",
-        "replica.asset_names",
-        "replica.atomic_files",
-        "replica.file_locks",
+        "replica.files.textfiles",
+        "replica.access.passwords",
+        "replica.system.platforms",
+        "replica.text.asset_names",
+        "replica.files.atomic_files",
+        "replica.files.file_locks",
         "replica.ownership",
-        "replica.scratch_files",
-        "replica.teams",
+        "replica.files.scratch_files",
+        "replica.access.teams",
         "replica.datasets.interfaces",  # only names and protocols
     )
     for path in sorted((ROOT / "replica/metadata").rglob("*.py")):
@@ -156,7 +156,7 @@ def test_the_grpc_engine_imports_no_other_package():
     pure = {"bounds.py", "connection.py", "frames.py", "headers.py", "sending.py", "status.py", "stream.py"}
     for path in sorted((ROOT / "replica/rpc").rglob("*.py")):
         modules = {module for _, module in imports_of(path.read_text(encoding="utf-8"))}
-        modules -= {"replica.addresses"}  # needs only the standard library
+        modules -= {"replica.text.addresses"}  # needs only the standard library
         assert not any(module.partition(".")[0] in {"replica", "bench", "deploy"} for module in modules), path
         assert path.name not in pure or not modules & IMPURE, path
 

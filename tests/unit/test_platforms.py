@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from replica import platforms
+from replica.system import platforms
 
 FULL = 51
 

@@ -1,11 +1,11 @@
-"""Tests of text file decoding (`replica.textfiles`) and output escaping (`replica.output`)."""
+"""Tests of text file decoding (`replica.files.textfiles`) and output escaping (`replica.text.output`)."""
 
 import json
 
 import pytest
 
-from replica.output import json_text, printable
-from replica.textfiles import TextFileError, decode_text, is_toml_name, parse_toml, read_text, read_toml
+from replica.files.textfiles import TextFileError, decode_text, is_toml_name, parse_toml, read_text, read_toml
+from replica.text.output import json_text, printable
 
 TEXT = 'name = "Zürich 🚀"\nrows = 1\n'
 

@@ -18,7 +18,7 @@ from urllib.parse import urlencode, urlsplit
 import msgspec
 
 from bench.load.metadata.catalog import Site
-from replica.children import python_command
+from replica.system.children import python_command
 
 IDLE_S_MAX: Final = 3.0
 """An idle connection is reopened after this long, since the server closes it after five seconds."""

@@ -22,7 +22,7 @@ from bench.micro.micro_metadata.databases import PostgreSQLUnavailable, open_dat
 from bench.micro.micro_metadata.workload import RoundCounts, audit, prepare, synod_worker
 from bench.results import ratio
 from bench.runs.process_usage import Meter
-from replica.children import safe_path
+from replica.system.children import safe_path
 
 START_S: Final = 0.3
 """Time for the start message to reach all processes."""

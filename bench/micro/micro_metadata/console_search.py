@@ -25,9 +25,9 @@ from urllib.parse import quote, urlsplit
 from bench.micro.micro_metadata.cluster import temporary_cluster
 from bench.micro.micro_metadata.mlflow_server import Server, mlflow_environment, mlflow_server
 from bench.micro.micro_metadata.scale import log
-from replica.children import python_command
 from replica.client import connect_async
 from replica.metadata import AsyncMetadata
+from replica.system.children import python_command
 
 REPETITIONS: Final = 15
 WARM_UP_S: Final = 5.0

@@ -25,7 +25,6 @@ from bench.micro.harness import TIMEOUT_S, running_cluster
 from bench.micro.micro_metadata.scale import log
 from bench.micro.micro_metadata.stored_runs import WIDE_METRICS, WIDE_PARAMS
 from deploy import Cluster
-from replica.children import python_command
 from replica.client import KeyValue, connect
 from replica.driver.manifest import SnapshotManifest
 from replica.kv.long_keys import LongKeyStore
@@ -40,6 +39,7 @@ from replica.metadata.storage.file_paths import hash_path, parse_path, to_locati
 from replica.metadata.storage.keys import Keys, hexadecimal, leading_id, trailing_id
 from replica.storage.recovery import format_storage
 from replica.storage.snapshots.store import SnapshotStore
+from replica.system.children import python_command
 
 PREFIX: Final = "md/"
 EXPERIMENTS: Final = 10

@@ -11,12 +11,12 @@ from typing import Any, Final
 import httpx
 
 from bench.micro.micro_metadata.cluster import temporary_cluster
-from replica.children import python_command
 from replica.client import connect_async
 from replica.console import Settings, create_app
 from replica.kv.operations import Got, Ranged
 from replica.metadata import AsyncMetadata
 from replica.metadata.model import now_ms
+from replica.system.children import python_command
 
 RUNS: Final = 5
 METRICS: Final = 4

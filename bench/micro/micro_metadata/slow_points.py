@@ -12,7 +12,6 @@ from typing import Any, Final
 import psutil
 
 from bench.micro.micro_metadata.cluster import temporary_cluster
-from replica.children import python_command
 from replica.client import connect_async
 from replica.metadata import AsyncMetadata
 from replica.metadata.check import check
@@ -20,6 +19,7 @@ from replica.metadata.mlflow import MlflowStore
 from replica.metadata.mlflow.entities import Metric
 from replica.metadata.model import RUN_TYPE, now_ms
 from replica.metadata.storage.keys import LAYOUT, LAYOUT_2
+from replica.system.children import python_command
 
 CALLS: Final = ("native", "log-batch", "log-metric")
 

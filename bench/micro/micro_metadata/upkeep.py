@@ -27,11 +27,11 @@ from bench.micro.micro_metadata.upkeep_load import SAMPLE_INTERVAL_S, LiveLoad, 
 from bench.micro.scale import disk_usage
 from deploy import Cluster, ClusterError
 from deploy.administration import admin
-from replica.children import python_command
 from replica.client import Store, SynodError, connect
 from replica.kv.retention import DEFAULT_KEEP_S
 from replica.metadata import Metadata
 from replica.metadata.model import RUN_TYPE, Execution
+from replica.system.children import python_command
 
 HEAP_MB_MAX: Final = 1000
 

@@ -17,7 +17,7 @@ from typing import Final, Literal, Self
 
 from replica.datasets.content.errors import ContentError
 from replica.metadata.backup.repository import BackupError, Repository
-from replica.platforms import now
+from replica.system.platforms import now
 
 REFRESH_S: Final = 30.0
 STALE_S: Final = 600.0

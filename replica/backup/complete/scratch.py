@@ -13,6 +13,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from replica.access.teams import protected_keys
 from replica.backup.restore import restore_embedded
 from replica.client import Store, connect
 from replica.kv.operations import KeyValue, prefix_end
@@ -21,7 +22,6 @@ from replica.metadata.storage.discovery import MARKER_SUFFIXES, PrefixDetector
 from replica.metadata.storage.holds import hold_revisions
 from replica.metadata.storage.keys import Keys
 from replica.storage.snapshots.backup import BackupReader, write_pages
-from replica.teams import protected_keys
 
 TIMEOUT_S: Final = 600.0
 """The store shares its process with the work on it, and cannot be unavailable."""

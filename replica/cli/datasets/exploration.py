@@ -13,7 +13,7 @@ from replica.cli.datasets.read_options import printing_warnings
 from replica.cli.datasets.stores import open_metadata, open_version, record_option, recording
 from replica.cli.datasets.versions import content_errors
 from replica.cli.md.common import store_options
-from replica.output import json_text, printable
+from replica.text.output import json_text, printable
 
 if TYPE_CHECKING:
     from replica.datasets.exploration import ColumnProfile, Diff, Duplicate, Overlap, Profile

@@ -19,7 +19,7 @@ from replica.cli.datasets.stores import open_metadata, open_version, protect_inp
 from replica.cli.datasets.versions import publish, read
 from replica.cli.md.common import store_options
 from replica.cli.summaries import SummaryGroup
-from replica.output import json_text, printable
+from replica.text.output import json_text, printable
 
 if TYPE_CHECKING:
     from replica.datasets.content import Data
@@ -303,7 +303,7 @@ def _open_sources(
 
 
 def _read_lines(paths: tuple[Path, ...]) -> list[str]:
-    from replica.textfiles import read_text
+    from replica.files.textfiles import read_text
 
     return [line for path in paths for line in read_text(path).splitlines()]
 

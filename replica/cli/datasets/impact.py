@@ -10,7 +10,7 @@ import msgspec
 
 from replica.cli.datasets.stores import open_metadata
 from replica.cli.md.common import store_options
-from replica.output import json_text, printable
+from replica.text.output import json_text, printable
 
 if TYPE_CHECKING:
     from replica.metadata import Consumer

@@ -18,9 +18,9 @@ from replica.datasets.detection.labels import EMPTY
 from replica.datasets.detection.omissions import Omissions
 from replica.datasets.detection.origin import Origin, origin_path
 from replica.datasets.detection.spreadsheets import ColumnFormats, is_rewrite
-from replica.output import printable
-from replica.spreadsheets import escape_formulas
-from replica.textfiles import TextFileError
+from replica.files.textfiles import TextFileError
+from replica.text.output import printable
+from replica.text.spreadsheets import escape_formulas
 
 
 class Source(NamedTuple):

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import click
 
-from replica.output import printable
+from replica.text.output import printable
 
 _FLAGS: Final[dict[str, tuple[str, dict[str, Any]]]] = {
     "format": ("--format", {"type": click.Choice(["csv", "text", "json", "parquet", "arrow", "excel"])}),

@@ -12,7 +12,7 @@ from replica.cli.datasets.read_options import parse_types, printing_warnings
 from replica.cli.datasets.reporting import short_cell, table_errors
 from replica.cli.datasets.stores import open_metadata, open_version
 from replica.cli.md.common import store_options
-from replica.output import json_text, printable
+from replica.text.output import json_text, printable
 
 _file = click.Path(exists=True, dir_okay=False, path_type=Path)
 

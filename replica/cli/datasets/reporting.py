@@ -10,7 +10,7 @@ from typing import Final, NoReturn
 import click
 
 from replica.cli.exit_status import FAILED, USAGE
-from replica.output import json_text, printable
+from replica.text.output import json_text, printable
 
 EXTRA: Final = "detection"
 VALUE_CHARACTERS_MAX: Final = 60
@@ -21,7 +21,7 @@ def table_errors(*, as_json: bool) -> Iterator[None]:
     """Turn invalid input into an error line and exit status 2, and a missing library into the name of its extra."""
     from replica.datasets.content import ContentError
     from replica.extras import MissingExtra, missing_extra
-    from replica.textfiles import TextFileError
+    from replica.files.textfiles import TextFileError
 
     try:
         yield

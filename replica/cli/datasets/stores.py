@@ -14,7 +14,7 @@ from replica.cli.connection import open_store
 from replica.cli.exit_status import exit_on_error
 from replica.cli.local_store import default_cluster_runs, with_local_default
 from replica.cli.md.common import check_team
-from replica.output import printable
+from replica.text.output import printable
 
 if TYPE_CHECKING:
     from replica.datasets.content import Data

@@ -10,14 +10,14 @@ from typing import Any, BinaryIO, Final
 
 import click
 
-from replica.atomic_files import AtomicFile
 from replica.cli.arguments import OutputPath
 from replica.cli.datasets.read_options import printing_warnings, read_flags
 from replica.cli.datasets.stores import open_metadata, open_version, protect_inputs
 from replica.cli.exit_status import FAILED
 from replica.cli.md.common import store_options
 from replica.extras import extra
-from replica.output import json_text, printable
+from replica.files.atomic_files import AtomicFile
+from replica.text.output import json_text, printable
 
 KINDS: Final = ("dataset", "annotation", "split")
 ROWS_SHOWN: Final = 20

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from replica.access.teams import team_of_prefix, team_prefix, teams_of
 from replica.cli.exit_status import EXIT_STATUS_HELP, FAILED, fail
 from replica.cli.md.common import open_metadata, store_options
-from replica.output import json_text, printable
-from replica.teams import team_of_prefix, team_prefix, teams_of
+from replica.text.output import json_text, printable
 
 if TYPE_CHECKING:
     from replica.client import AsyncStore

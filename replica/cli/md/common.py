@@ -11,14 +11,14 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 from click.core import ParameterSource
 
+from replica.access.teams import environment_prefix
 from replica.cli.arguments import combine_options
 from replica.cli.connection import connection_options, open_store
 from replica.cli.environment import prefix_options
 from replica.cli.exit_status import NOT_FOUND, USAGE, exit_on_error, fail
 from replica.cli.local_store import with_local_default
 from replica.cli.status import table
-from replica.output import printable
-from replica.teams import environment_prefix
+from replica.text.output import printable
 
 if TYPE_CHECKING:
     from replica.client import Store

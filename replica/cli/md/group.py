@@ -35,7 +35,7 @@ from replica.cli.md.tracking import cancel, download, logs, sync, takeover
 from replica.cli.md.updates import alias, archive, publish, tag
 from replica.cli.status import table
 from replica.cli.summaries import SummaryGroup
-from replica.output import json_text, printable
+from replica.text.output import json_text, printable
 
 if TYPE_CHECKING:
     from replica.metadata import Artifact

@@ -14,7 +14,7 @@ from replica.cli.exit_status import EXIT_STATUS_HELP, FAILED, exit_on_error, fai
 from replica.cli.local_store import with_local_default
 from replica.cli.md.common import at_option, check_source, check_team, extra_exit_statuses, store_options
 from replica.extras import MissingExtra, missing_extra, require
-from replica.output import json_text, printable
+from replica.text.output import json_text, printable
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator

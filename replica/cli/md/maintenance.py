@@ -10,6 +10,7 @@ from typing import Any, Final
 
 import click
 
+from replica.access.teams import team_prefix
 from replica.cli.complete_backup import describe_scrub, metadata_backup, scrub_option, snapshot_names
 from replica.cli.connection import open_store
 from replica.cli.exit_status import EXIT_STATUS_HELP, FAILED, exit_on_error, fail
@@ -23,8 +24,7 @@ from replica.cli.md.common import (
     to_builtins,
 )
 from replica.cli.md.import_export import plan_options, print_import_report, target_connection
-from replica.output import json_text, printable
-from replica.teams import team_prefix
+from replica.text.output import json_text, printable
 
 FAULTS: Final = 1
 """The exit status if an invariant is violated, or a file is missing or damaged."""

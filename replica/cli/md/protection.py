@@ -8,7 +8,7 @@ import click
 
 from replica.cli.exit_status import EXIT_STATUS_HELP
 from replica.cli.md.common import open_metadata, print_table, store_options, to_builtins
-from replica.output import json_text, printable
+from replica.text.output import json_text, printable
 
 if TYPE_CHECKING:
     from replica.metadata import Metadata, Protection

@@ -24,7 +24,7 @@ from replica.cli.md.common import (
     time_text,
     to_builtins,
 )
-from replica.output import json_text, printable
+from replica.text.output import json_text, printable
 
 if TYPE_CHECKING:
     from replica.metadata import Metadata, MetricSummary, Page, Point

@@ -22,7 +22,7 @@ from replica.cli.md.common import (
     store_options,
     to_builtins,
 )
-from replica.output import json_text, printable, printable_lines
+from replica.text.output import json_text, printable, printable_lines
 
 if TYPE_CHECKING:
     from replica.client import AsyncStore

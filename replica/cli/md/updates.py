@@ -17,7 +17,7 @@ from replica.cli.md.common import (
     store_options,
     to_builtins,
 )
-from replica.output import json_text, printable
+from replica.text.output import json_text, printable
 
 if TYPE_CHECKING:
     from replica.metadata.model import AnyObject

@@ -47,7 +47,7 @@ from replica.kv.operations import (
     Transacted,
     Transaction,
 )
-from replica.platforms import now
+from replica.system.platforms import now
 
 REQUEST_MIN_S: Final = 1.0
 """However short the caller's timeout, a request gets this long, so that a free lock is acquired."""

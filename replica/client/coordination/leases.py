@@ -21,7 +21,7 @@ from replica.client.coordination.cleanup import Cleanup, WriteStore, confirm
 from replica.client.errors import Closed, InvalidArgument, LeaseLost, LeaseUnknown, SynodError
 from replica.client.options import Options
 from replica.kv.operations import LEASE_TTL_MS_MAX, GrantLease, LeaseGranted, RevokeLease
-from replica.platforms import now
+from replica.system.platforms import now
 
 logger = logging.getLogger("replica.client")
 

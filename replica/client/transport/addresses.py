@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from replica.client.errors import InvalidArgument
-from replica.textfiles import TextFileError, read_text
+from replica.files.textfiles import TextFileError, read_text
 
 FILE_SIGN: Final = "@"
 

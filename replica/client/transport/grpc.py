@@ -9,13 +9,13 @@ from typing import Final
 
 from google.protobuf.message import DecodeError
 
-from replica.addresses import join_address, lacks_brackets, split_address
 from replica.client.errors import InvalidArgument, NotCommitted, PermissionDenied, Unauthenticated
 from replica.client.transport import tls
 from replica.client.transport.addresses import Addresses
 from replica.client.transport.interface import Listener, PortOptions, StreamLost, measuring_space
 from replica.rpc import Call, Channel, Metadata, RpcError, Status, TlsFiles
 from replica.rpc.arrival import ArrivalReporter
+from replica.text.addresses import join_address, lacks_brackets, split_address
 from replica.wire.typed import (
     ADMIN,
     SESSION,

@@ -12,11 +12,11 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
 
-from replica.addresses import host_of, split_address
 from replica.client.errors import InvalidArgument
 from replica.client.transport.interface import PortOptions
 from replica.rpc import TlsFiles
 from replica.rpc.tls import Contexts
+from replica.text.addresses import host_of, split_address
 
 logger = logging.getLogger("replica.client")
 

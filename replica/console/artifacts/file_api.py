@@ -25,7 +25,6 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
-from replica.atomic_files import write_atomically
 from replica.client.errors import PermissionDenied
 from replica.console.artifacts.pinned import read_copy_for_change
 from replica.console.artifacts.responses import content_disposition, file_response
@@ -35,6 +34,7 @@ from replica.console.artifacts.team_files import measure_team, remove_team_files
 from replica.datasets.content.errors import NoData
 from replica.datasets.content.storage.console_client import API, API_HEADER
 from replica.datasets.content.storage.sources import Source
+from replica.files.atomic_files import write_atomically
 from replica.metadata.assets.stored_files import SHA256, hash_file, stat
 from replica.metadata.backend import Backend
 from replica.metadata.errors import AlreadyExists, InvalidValue

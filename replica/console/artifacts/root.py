@@ -19,12 +19,12 @@ from functools import partial
 from typing import IO, TYPE_CHECKING, Final, NamedTuple, cast
 from urllib.parse import unquote
 
-from replica.atomic_files import AtomicFile, flush_path
 from replica.datasets.content.errors import ContentError, NoData, UnsafeName
 from replica.datasets.content.publishing.file_store import create_file
 from replica.datasets.content.storage import remote
 from replica.datasets.content.storage.listing import RESERVED_PREFIX
 from replica.datasets.content.storage.sources import Source, absolute_uri, is_web, local_path
+from replica.files.atomic_files import AtomicFile, flush_path
 
 if TYPE_CHECKING:
     from replica.console.artifacts.s3 import S3Transfers, StreamedUpload

@@ -6,6 +6,7 @@ import asyncio
 
 from starlette.requests import Request
 
+from replica.access.teams import is_team_name, team_prefix
 from replica.client.errors import PermissionDenied
 from replica.console.auth.rights import request_rights
 from replica.kv.auth.records import ALL_KEYS
@@ -14,7 +15,6 @@ from replica.metadata.backend import Backend
 from replica.metadata.errors import InvalidValue
 from replica.metadata.teams.files import DirectFiles
 from replica.metadata.teams.removal import unfinished_removals
-from replica.teams import is_team_name, team_prefix
 
 
 async def measure_team(root: str, _backend: Backend, request: Request, _path: str) -> object:

@@ -11,6 +11,8 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
 
+from replica.access.passwords import password_token
+from replica.access.teams import maintainer_role, teams_of
 from replica.client.auth import AsyncAuth
 from replica.client.errors import AuthChangeFailed, InvalidArgument, PermissionDenied, SynodError, Unauthenticated
 from replica.console.auth.client_setup import ClientSetup, client_setup
@@ -21,8 +23,6 @@ from replica.console.web.forms import read_form
 from replica.console.web.middleware import SAFE_METHODS
 from replica.console.web.teams import team_of
 from replica.kv.operations import Account
-from replica.passwords import password_token
-from replica.teams import maintainer_role, teams_of
 
 Form: TypeAlias = ImmutableMultiDict[str, str]
 

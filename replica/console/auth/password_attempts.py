@@ -16,8 +16,8 @@ from weakref import WeakValueDictionary
 
 from cachetools import LRUCache
 
+from replica.access.passwords import parse_password_token
 from replica.client.errors import Unauthenticated
-from replica.passwords import parse_password_token
 
 FAILURES_MAX: Final = 4
 WINDOW_S: Final = 60.0

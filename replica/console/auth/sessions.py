@@ -18,12 +18,12 @@ from typing import Final, NamedTuple
 import msgspec
 from cachetools import LRUCache
 
+from replica.access.passwords import parse_password_token
 from replica.client import AsyncStore
 from replica.client.auth import SignIns
 from replica.client.errors import AuthChangeFailed, Unauthenticated, Unsupported
 from replica.console.auth.cookie_keys import CookieKeys
 from replica.kv.operations import AuthFailure
-from replica.passwords import parse_password_token
 
 LOCAL_SESSIONS_MAX: Final = 1000
 """Beyond that, the least recently used must sign in again."""

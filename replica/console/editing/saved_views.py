@@ -16,7 +16,7 @@ from replica.metadata import AlreadyExists, AsyncMetadata, InvalidValue
 from replica.metadata.properties import validate_name
 from replica.metadata.storage.codec import encode
 from replica.metadata.storage.transaction import TransactionBuilder
-from replica.output import natural_key
+from replica.text.output import natural_key
 
 VIEWS_MAX: Final = 100
 """Every table of runs lists them all."""

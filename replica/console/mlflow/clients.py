@@ -9,6 +9,7 @@ from weakref import WeakKeyDictionary
 
 from starlette.requests import Request
 
+from replica.access.passwords import password_token
 from replica.client.errors import Unauthenticated, Unavailable
 from replica.console.artifacts.root import ArtifactRoot
 from replica.console.artifacts.scope import confined_directory
@@ -19,7 +20,6 @@ from replica.console.web.teams import team_of
 from replica.kv.auth.records import ALL_KEYS, FULL_RIGHTS
 from replica.metadata.mlflow.errors import MlflowError
 from replica.metadata.mlflow.store import MlflowStore
-from replica.passwords import password_token
 
 
 def tokens_of(authorization: str) -> tuple[str, ...]:

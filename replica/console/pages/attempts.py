@@ -13,7 +13,7 @@ from replica.console.pages.metric_search import search_metrics
 from replica.console.rendering import render_page
 from replica.console.tables.related import read_experiments
 from replica.metadata import AsyncMetadata, Execution
-from replica.output import natural_key
+from replica.text.output import natural_key
 
 
 async def show_attempts(request: Request, run: Execution, revision: int, at: int | None) -> Response:

@@ -15,7 +15,6 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
 
-from replica.atomic_files import write_atomically
 from replica.console.artifacts.data_roots import DataRoots
 from replica.console.rendering import render_page
 from replica.console.web.teams import team_of
@@ -25,6 +24,7 @@ from replica.datasets.exploration import Diff, Profile, diff, profile
 from replica.datasets.exploration.lineage import recorded
 from replica.datasets.interfaces import MADE_BY, is_report
 from replica.extras import extra
+from replica.files.atomic_files import write_atomically
 from replica.metadata import Artifact, AsyncMetadata
 from replica.metadata.model import PUBLISHED, PURGED, asset_name_of
 

@@ -25,8 +25,8 @@ from replica.metadata.model import AnyObject, Kind
 from replica.metadata.objects.spellings import TextColumns
 from replica.metadata.query.finder import LIMIT_MAX
 from replica.metadata.query.plan import parse_order
-from replica.output import json_text
-from replica.spreadsheets import escape_formulas
+from replica.text.output import json_text
+from replica.text.spreadsheets import escape_formulas
 
 BATCH_ROWS: Final = 100
 """Rows whose metrics, parameters and tags are in memory at once."""

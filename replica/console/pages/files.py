@@ -29,7 +29,7 @@ from replica.metadata.lifecycle.run_directories import read_run_directory
 from replica.metadata.model import PURGED, AnyObject
 from replica.metadata.tracking.capture.logs import tracebacks_of
 from replica.metadata.tracking.capture.output_capture import OUTPUT_DIRECTORY, OUTPUT_FILE
-from replica.output import natural_key
+from replica.text.output import natural_key
 
 ENTRIES_PER_PAGE: Final = 200
 

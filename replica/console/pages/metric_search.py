@@ -13,7 +13,7 @@ from replica.console.pages.query_params import integer_param
 from replica.console.rendering import build_url
 from replica.console.tables.columns import SYSTEM_METRICS
 from replica.metadata.model import MetricSummary
-from replica.output import natural_key
+from replica.text.output import natural_key
 
 METRICS_PER_PAGE: Final = 24
 

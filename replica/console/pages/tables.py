@@ -34,7 +34,7 @@ from replica.metadata.model import ACTIVE_FILTER, EXPERIMENT, AnyObject, Kind
 from replica.metadata.objects.params import PREVIEW_PARAMS, read_params
 from replica.metadata.query.plan import RelatedData
 from replica.metadata.query.syntax import Field
-from replica.output import natural_key
+from replica.text.output import natural_key
 
 GROUPED_MAX: Final = 1000
 """Runs that are grouped: the first in the table's order."""

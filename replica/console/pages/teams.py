@@ -5,8 +5,8 @@ from __future__ import annotations
 from starlette.requests import Request
 from starlette.responses import Response
 
+from replica.access.teams import teams_of
 from replica.console.rendering import render_page
-from replica.teams import teams_of
 
 
 async def choose(request: Request) -> Response:

@@ -24,7 +24,7 @@ from replica.metadata.metrics.columns import COLUMN_POINTS, by_step, decode_colu
 from replica.metadata.metrics.envelopes import BUCKET_POINTS_MIN, Bucket, to_buckets
 from replica.metadata.metrics.names import is_system_metric
 from replica.metadata.metrics.series import STEP_MAX
-from replica.output import printable
+from replica.text.output import printable
 
 EXACT_POINTS_MAX: Final = 20_000
 """A longer curve is drawn from buckets until it is zoomed."""

@@ -11,6 +11,8 @@ from typing import Final, NamedTuple, TypeAlias
 from cachetools import Cache, LRUCache
 from starlette.requests import Request
 
+from replica.access.passwords import parse_password_token
+from replica.access.teams import team_prefix, teams_of
 from replica.client import AsyncStore
 from replica.client.errors import Unauthenticated
 from replica.console.artifacts.pinned import locate_copy
@@ -22,8 +24,6 @@ from replica.console.stores.indexes import IndexPool
 from replica.metadata import AsyncMetadata, NotFound
 from replica.metadata.metrics.merger import UpkeepCounts
 from replica.metadata.query.index_cache import IndexCache
-from replica.passwords import parse_password_token
-from replica.teams import team_prefix, teams_of
 
 Connect: TypeAlias = Callable[..., AsyncStore]
 """As `replica.client.connect_async`."""

@@ -11,7 +11,7 @@ from replica import __version__
 from replica.client.port import scheme_of
 from replica.metadata.index.engine import DerivedIndex
 from replica.metadata.index.feed import Statistics
-from replica.platforms import home
+from replica.system.platforms import home
 
 MEMORY_BYTES: Final = 64 << 20
 """The page caches of all indexes together."""

@@ -13,7 +13,7 @@ import msgspec
 from replica.console.plots.curves import moving_average
 from replica.console.rendering import format_short, format_value
 from replica.metadata.model import AnyObject
-from replica.output import natural_key, printable
+from replica.text.output import natural_key, printable
 
 MEAN_POINTS_MAX: Final = 1000
 """Longer curves are averaged over buckets of steps."""

@@ -11,7 +11,7 @@ from replica.metadata import AsyncMetadata
 from replica.metadata.model import AnyObject
 from replica.metadata.objects.params import preview_params
 from replica.metadata.query.plan import RelatedData
-from replica.output import printable
+from replica.text.output import printable
 
 PARAMS_MAX: Final = 3
 PART_CHARACTERS_MAX: Final = 24

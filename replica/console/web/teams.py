@@ -9,9 +9,9 @@ from starlette.datastructures import QueryParams
 from starlette.requests import Request
 from starlette.types import ASGIApp, Receive, Scope, Send
 
+from replica.access.teams import is_team_name, team_of_prefix
 from replica.console.settings import Settings
 from replica.console.web.middleware import without_prefix
-from replica.teams import is_team_name, team_of_prefix
 
 TEAMS_PATH: Final = "/t"
 NATIVE_API: Final = "/api/synod/"

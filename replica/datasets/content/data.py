@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Final, Literal, SupportsIndex, 
 import msgspec
 from msgspec.structs import replace
 
-from replica.asset_names import part_name
 from replica.datasets.content.cache import Cache
 from replica.datasets.content.errors import ContentError, MissingLibrary, NoData, NotATable, warn_about
 from replica.datasets.content.layouts.class_directories import ClassLabels
@@ -30,6 +29,7 @@ from replica.datasets.content.samples import Files, FileSamples, JoinedFiles, Ro
 from replica.datasets.content.storage.listing import abbreviate
 from replica.datasets.interfaces import ANNOTATION, SPLIT
 from replica.extras import extra
+from replica.text.asset_names import part_name
 
 if TYPE_CHECKING:
     from replica.datasets.content.tables.joins import JoinedTable

@@ -18,7 +18,6 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from replica.asset_names import without_model_version
 from replica.datasets.content.cache import Cache
 from replica.datasets.content.errors import ContentError, NoData, UnsafeName, warn_about
 from replica.datasets.content.manifest import MANIFEST, MANIFEST_BYTES_MAX, UNLABELLED_LAYOUT, Manifest, combined_digest
@@ -35,6 +34,7 @@ from replica.datasets.content.reading.fileset import FileSet
 from replica.datasets.content.storage.listing import check_name, list_files
 from replica.datasets.content.storage.remote import stat
 from replica.datasets.content.storage.sources import Source, file_name, is_web
+from replica.text.asset_names import without_model_version
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,7 +13,7 @@ import numpy as np
 
 from replica.datasets.detection.spreadsheets import is_date, may_be_rewritten, may_be_same, restore_date
 from replica.datasets.detection.table import Bits, Floats, Ints, Table, TableError, position, text
-from replica.spreadsheets import escape_formulas
+from replica.text.spreadsheets import escape_formulas
 
 YES: Final = frozenset({"yes", "y", "true", "1", "x", "wrong"})
 NO: Final = frozenset({"no", "n", "false", "0", "right"})

@@ -25,7 +25,7 @@ from replica.datasets.detection.labels import Labels
 from replica.datasets.detection.origin import read_origin
 from replica.datasets.detection.table import Table, TableError, text
 from replica.datasets.simple_csv import CsvError, parse_csv
-from replica.textfiles import read_text
+from replica.files.textfiles import read_text
 
 CELLS_MAX: Final = 20_000_000
 """Larger tables are rejected."""

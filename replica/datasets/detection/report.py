@@ -12,7 +12,7 @@ import numpy as np
 from jinja2 import Environment, StrictUndefined
 
 from replica.datasets.detection.findings import Findings
-from replica.output import printable
+from replica.text.output import printable
 
 ROWS_MAX: Final = 200
 """Maximum number of rows shown."""

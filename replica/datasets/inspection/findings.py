@@ -11,7 +11,6 @@ from typing import Any, Final
 import msgspec
 import numpy as np
 
-from replica.atomic_files import AtomicFile
 from replica.datasets.inspection.errors import InspectionError
 from replica.datasets.inspection.measures import MEASURES
 from replica.datasets.inspection.records import Array
@@ -19,6 +18,7 @@ from replica.datasets.inspection.report import LINES, render_report
 from replica.datasets.inspection.score_matrix import Finding, Sheet
 from replica.datasets.inspection.top_examples import Example
 from replica.extras import extra
+from replica.files.atomic_files import AtomicFile
 
 FORMAT: Final = 1
 """File format version. It changes when an older reader would misread a file."""

@@ -21,7 +21,6 @@ from typing import Any, Final, TypeAlias
 
 import numpy as np
 
-from replica.asset_names import looks_like_version
 from replica.datasets.inspection.alignment import aligned_labels
 from replica.datasets.inspection.cache import ArrayStore, Cache, MemoryStore, TemporaryFileStore
 from replica.datasets.inspection.errors import InspectionError, WrongShape
@@ -37,6 +36,7 @@ from replica.datasets.inspection.resampling import AnalysisSchedule, discoveries
 from replica.datasets.inspection.score_matrix import Sheet
 from replica.datasets.inspection.scoring import AnyMeasure, LayerScores, applies
 from replica.datasets.inspection.top_examples import TopRecords
+from replica.text.asset_names import looks_like_version
 
 BLOCK_RECORDS: Final = 512
 """Default number of records per model call."""

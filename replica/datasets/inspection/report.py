@@ -17,7 +17,7 @@ from replica.datasets.inspection.images import THUMBNAIL_PIXELS
 from replica.datasets.inspection.records import Array
 from replica.datasets.inspection.score_matrix import Finding, Sheet
 from replica.datasets.inspection.top_examples import Example
-from replica.output import html_text
+from replica.text.output import html_text
 
 LINES: Final = 20
 """Findings per table of the strongest."""

@@ -9,12 +9,12 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
-from replica.asset_names import split_name
 from replica.datasets.content import Data, NotATable
 from replica.datasets.detection import Finding, TableError, read_table
 from replica.datasets.interfaces import REPAIR, Artifact, Metadata
 from replica.datasets.repair.corrections import Correction, plan_corrections
 from replica.datasets.repair.staging import StagedCopy
+from replica.text.asset_names import split_name
 
 
 class Repair(NamedTuple):

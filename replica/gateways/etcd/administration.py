@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from typing import Any
 from urllib.parse import urlsplit
 
-from replica.output import printable
 from replica.rpc import RpcError, Status
+from replica.text.output import printable
 from replica.wire.etcd import rpc_pb2 as pb
 
 

@@ -15,13 +15,13 @@ from typing import Any, Final
 
 from prometheus_client import CONTENT_TYPE_LATEST, generate_latest
 
-from replica.addresses import host_of
 from replica.client.errors import SynodError
 from replica.gateways.store import Store
 from replica.rpc import RpcError, Status
 from replica.rpc.headers import Request as RequestHead
 from replica.rpc.http import HttpStream
 from replica.rpc.link import Link
+from replica.text.addresses import host_of
 
 from . import json as messages
 from .admission import AdmissionController

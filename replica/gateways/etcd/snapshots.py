@@ -25,7 +25,7 @@ from replica.kv.restore import ENDED_TTL_MS
 from replica.kv.steps import Steps
 from replica.kv.store import Reader
 from replica.kv.store import Store as Tables
-from replica.threads import run_to_completion
+from replica.system.threads import run_to_completion
 from replica.wire.etcd import kv_pb2, lease_pb2
 
 from . import bolt, database

@@ -14,7 +14,6 @@ from typing import Final
 
 import msgspec
 
-from replica.asset_names import split_name
 from replica.client import KeyValue
 from replica.metadata.arguments import as_text, as_tuple, id_of, needs_lookup
 from replica.metadata.assets.ordering import AliasChange, Stamp
@@ -38,6 +37,7 @@ from replica.metadata.storage.database import Database, reclaiming
 from replica.metadata.storage.keys import ALIAS, validate_text
 from replica.metadata.storage.pin_records import AliasMove, PointerName
 from replica.metadata.storage.transaction import TransactionBuilder
+from replica.text.asset_names import split_name
 
 ALIASES_MAX: Final = 16
 """Maximum number of aliases in one call."""

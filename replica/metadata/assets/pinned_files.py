@@ -11,6 +11,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from replica.access.teams import team_of_prefix
 from replica.datasets.content.errors import Changed, ContentError, NoData, UnsafeName
 from replica.datasets.content.manifest import MANIFEST, UNLABELLED_LAYOUT, File, Manifest, combined_digest
 from replica.datasets.content.publishing.digests import ProgressMeter, digest_file, for_each, matches
@@ -19,6 +20,7 @@ from replica.datasets.content.reading.fileset import manifest_directory
 from replica.datasets.content.storage.drivers import is_chained
 from replica.datasets.content.storage.listing import check_name, list_files
 from replica.datasets.content.storage.sources import Source, file_name, is_web
+from replica.files.scratch_files import scratch_file
 from replica.metadata.assets.stored_files import StorageOptions, path_in, require_inside, stat, verify_files
 from replica.metadata.model import Artifact
 from replica.metadata.objects.file_registry import lists_files
@@ -26,8 +28,6 @@ from replica.metadata.storage.artifact_root import RootAccess
 from replica.metadata.storage.file_paths import STORES, parse_path, pinned_directory, prefix_tag, to_location
 from replica.metadata.storage.file_storage import StoredDirectory
 from replica.metadata.storage.pin_records import CopiedFiles
-from replica.scratch_files import scratch_file
-from replica.teams import team_of_prefix
 
 INLINE_BYTES_MAX: Final = 16 << 10
 

@@ -12,7 +12,6 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from replica.asset_names import split_name
 from replica.client import KeyValue
 from replica.client.ranges import successor
 from replica.kv.operations import prefix_end
@@ -25,6 +24,7 @@ from replica.metadata.storage.index_keys import entry_owner
 from replica.metadata.storage.keys import type_number
 from replica.metadata.storage.pin_records import StageAssignment
 from replica.metadata.storage.transaction import TransactionBuilder
+from replica.text.asset_names import split_name
 
 DELETED_PER_TRANSACTION: Final = 1000
 VERSIONS_PER_READ: Final = 16

@@ -14,7 +14,6 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from replica.asset_names import split_name
 from replica.kv.operations import prefix_end
 from replica.metadata.arguments import as_int, one_of
 from replica.metadata.assets.aliases import AliasStore
@@ -28,6 +27,7 @@ from replica.metadata.storage.database import Database
 from replica.metadata.storage.keys import validate_text
 from replica.metadata.storage.pin_records import PinRecord, PointerName
 from replica.metadata.storage.transaction import TransactionBuilder
+from replica.text.asset_names import split_name
 
 PROMOTIONS_MAX: Final = 1000
 """The default number of moves in a history."""

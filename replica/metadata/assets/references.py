@@ -9,7 +9,6 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final
 
-from replica.asset_names import split_name
 from replica.client import KeyValue
 from replica.metadata.arguments import NUMBER, id_of, needs_lookup
 from replica.metadata.assets.versions import AssetStore
@@ -34,6 +33,7 @@ from replica.metadata.objects.types import TypeCatalog
 from replica.metadata.storage.database import Database
 from replica.metadata.storage.keys import type_number, validate_text
 from replica.metadata.storage.pin_records import PointerName
+from replica.text.asset_names import split_name
 
 LATEST: Final = "latest"
 

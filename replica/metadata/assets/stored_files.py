@@ -23,7 +23,7 @@ from replica.datasets.content.storage.sources import Source, is_web
 from replica.metadata.model import LOGGED_MODEL_TYPE, RESERVED, RUN_TYPE, Artifact
 from replica.metadata.objects.file_registry import lists_files
 from replica.metadata.storage.file_paths import parse_path, to_location
-from replica.platforms import native_path
+from replica.system.platforms import native_path
 
 T = TypeVar("T")
 R = TypeVar("R")

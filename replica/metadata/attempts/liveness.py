@@ -9,7 +9,7 @@ from typing import Final
 
 from replica.client.errors import LeaseUnknown
 from replica.metadata.backend import Backend
-from replica.platforms import now
+from replica.system.platforms import now
 
 POLL_S: Final = 0.25
 

@@ -25,7 +25,7 @@ from replica.metadata.backend import Backend
 from replica.metadata.errors import AlreadyExists, AttemptNotStarted, RunLost
 from replica.metadata.lifecycle.records import Attempt, Begin, Header
 from replica.metadata.model import RUN_TYPE, AnyObject, Execution, now_ms
-from replica.platforms import now
+from replica.system.platforms import now
 
 PREVIOUS_ID_TAG: Final = "synod.previous_id"
 """The id that a run had before a restore lost it."""

@@ -21,7 +21,6 @@ from typing import Annotated, Final, TypeAlias, TypeVar
 
 import msgspec
 
-from replica.atomic_files import flush_directory
 from replica.datasets.content.errors import Changed, ContentError, NoData, Unavailable
 from replica.datasets.content.manifest import File
 from replica.datasets.content.publishing.digests import ProgressMeter
@@ -29,6 +28,8 @@ from replica.datasets.content.publishing.file_store import store_file, write_chu
 from replica.datasets.content.storage.listing import list_files
 from replica.datasets.content.storage.remote import remove_file, write_bytes
 from replica.datasets.content.storage.sources import Source, is_web
+from replica.files.atomic_files import flush_directory
+from replica.files.scratch_files import scratch_file
 from replica.metadata.arguments import as_text, path_to_text
 from replica.metadata.assets.stored_files import SHA256, StorageOptions, hash_file
 from replica.metadata.errors import InvalidValue
@@ -36,7 +37,6 @@ from replica.metadata.model import ProtectionRule
 from replica.metadata.storage.addresses import root_uri
 from replica.metadata.storage.file_paths import to_location
 from replica.metadata.storage.file_storage import StoredDirectory
-from replica.scratch_files import scratch_file
 
 T = TypeVar("T")
 

@@ -8,7 +8,6 @@ from typing import Final
 
 import msgspec
 
-from replica.asset_names import split_name
 from replica.kv.operations import prefix_end
 from replica.metadata.assets.promotion_log import decode_promotion
 from replica.metadata.assets.versions import PURGED_WITH_MODEL, PURGED_WITH_RUN
@@ -25,6 +24,7 @@ from replica.metadata.storage.database import Database
 from replica.metadata.storage.identity import is_same_object
 from replica.metadata.storage.keys import ALIAS, type_number
 from replica.metadata.storage.transaction import TransactionBuilder
+from replica.text.asset_names import split_name
 
 _STAGE_ACTIONS: Final = frozenset({"tag", "transition model version"})
 

@@ -20,7 +20,7 @@ from replica.metadata.model import CANCELED, FAILED, FILE_TYPE, LEASE_ENDED, Art
 from replica.metadata.objects.params import read_params
 from replica.metadata.objects.staging import roll_back_dead
 from replica.metadata.storage.keys import EdgeCode, trailing_id
-from replica.output import natural_key
+from replica.text.output import natural_key
 
 
 class StoredRuns:

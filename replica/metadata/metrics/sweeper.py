@@ -25,7 +25,7 @@ from replica.metadata.batching import batched, map_concurrently
 from replica.metadata.metrics import merger
 from replica.metadata.model import now_ms
 from replica.metadata.storage.database import Database
-from replica.platforms import now
+from replica.system.platforms import now
 
 IDLE_S: Final = 300.0
 """A run that uploads less often is merged after each upload, which costs about ten times as much as the upload."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
-from replica.asset_names import split_name
 from replica.metadata.backend import Backend
 from replica.metadata.model import (
     DATASET_REFERENCE_TYPE,
@@ -17,6 +16,7 @@ from replica.metadata.model import (
 )
 from replica.metadata.objects.input_records import PUBLISHED_IN_TAG, is_data_version, recorded_inputs
 from replica.metadata.storage.keys import EdgeCode, leading_id, trailing_id, type_number, type_range
+from replica.text.asset_names import split_name
 
 
 async def describe_unversioned_uses(

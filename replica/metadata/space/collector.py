@@ -19,9 +19,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from replica.atomic_files import TEMPORARY_PREFIX
+from replica.access.teams import ROOT_PREFIX
 from replica.client import AsyncLease, Compare, Delete, KeyValue, Put, Unchanged
 from replica.client.errors import Compacted, SynodError
+from replica.files.atomic_files import TEMPORARY_PREFIX
 from replica.kv.operations import Transacted, Transaction, prefix_end
 from replica.metadata.backend import Backend
 from replica.metadata.batching import batched, map_concurrently
@@ -32,8 +33,7 @@ from replica.metadata.space.reports import Deletion, Progress, Reason, Size, ign
 from replica.metadata.storage.file_paths import PARENTS, STORES, FilePath, parse_path, prefix_tag
 from replica.metadata.storage.keys import LAYOUT_3, trailing_id
 from replica.metadata.storage.transaction import OPERATIONS_MAX
-from replica.platforms import native_path
-from replica.teams import ROOT_PREFIX
+from replica.system.platforms import native_path
 
 if TYPE_CHECKING:
     from replica.metadata.storage.file_storage import StoredDirectory, StoredFile

@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from replica.access.teams import ROOT_PREFIX
 from replica.client.errors import StorageFull
 from replica.metadata.arguments import as_text, as_tuple
 from replica.metadata.assets.renaming import RETIRED
@@ -43,7 +44,6 @@ from replica.metadata.space.reports import Deletion, Progress, ignore_progress
 from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.database import reclaiming
 from replica.metadata.storage.file_paths import PARENTS, STORE_ID, STORES, confined_directory, parse_path, prefix_tag
-from replica.teams import ROOT_PREFIX
 
 GRACE_S: Final = 7 * 86_400.0
 

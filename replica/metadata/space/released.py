@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 import msgspec
 
-from replica.atomic_files import TEMPORARY_PREFIX
 from replica.client import KeyValue
+from replica.files.atomic_files import TEMPORARY_PREFIX
 from replica.metadata.assets.file_tree import overlap
 from replica.metadata.backend import BackendOwner
 from replica.metadata.objects.file_registry import Release

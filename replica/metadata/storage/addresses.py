@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import unquote, urlsplit
 
-from replica.platforms import home, native_path
+from replica.system.platforms import home, native_path
 
 MARK: Final = "\0"
 """A relative address is ``MARK path MARK root``."""

@@ -22,7 +22,7 @@ from replica.client.errors import Unavailable
 from replica.metadata.errors import InvalidValue, logger
 from replica.metadata.storage.addresses import ROOT_VARIABLE, root_uri
 from replica.metadata.storage.file_paths import to_location
-from replica.platforms import native_path, now
+from replica.system.platforms import native_path, now
 
 if TYPE_CHECKING:
     from replica.datasets.content.storage.console_client import ConsoleRoute

@@ -15,6 +15,7 @@ from typing import Any, Final, Generic, TypeVar
 
 import msgspec
 
+from replica.access.teams import PREFIX_VARIABLE, environment_prefix, team_of_prefix
 from replica.client import AsyncStore, Compare, Get, KeyValue, Put, Range, Unchanged
 from replica.client.errors import (
     Compacted,
@@ -56,7 +57,6 @@ from replica.metadata.storage.reads import FETCHES_MAX, ReadSet, compacted_as_st
 from replica.metadata.storage.serials import SerialAllocator
 from replica.metadata.storage.team_prefixes import find_mistake
 from replica.metadata.storage.transaction import OPERATIONS_MAX, Arrival, AttemptOutdated, TransactionBuilder
-from replica.teams import PREFIX_VARIABLE, environment_prefix, team_of_prefix
 
 R = TypeVar("R")
 

@@ -13,6 +13,7 @@ from collections.abc import AsyncIterator
 from contextlib import suppress
 from typing import Final
 
+from replica.access.teams import protected_keys
 from replica.client import AsyncStore, Range
 from replica.client.errors import PermissionDenied, Unsupported
 from replica.client.ranges import PAGE_KEYS_MAX, successor
@@ -20,7 +21,6 @@ from replica.kv.operations import Ranged, prefix_end
 from replica.metadata.errors import InvalidValue
 from replica.metadata.storage.keys import PREFIX_BYTES_MAX, Keys
 from replica.metadata.storage.reads import read_keys
-from replica.teams import protected_keys
 
 _LAYOUT: Final = b"layout"
 _COMPANIONS: Final = (b"summarised", b"types")

@@ -16,7 +16,7 @@ from replica.metadata.identifiers import MODEL_PREFIX
 from replica.metadata.model import AnyObject
 from replica.metadata.storage.database import Database
 from replica.metadata.storage.file_paths import hash_path, prefix_tag
-from replica.platforms import home
+from replica.system.platforms import home
 
 
 class StoreIdentity:

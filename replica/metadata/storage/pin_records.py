@@ -1,6 +1,6 @@
 """The keys and records of protected aliases and stages. No I/O.
 
-A store's writers own every key under its prefix. These keys lie under `replica.teams.protected_keys`, where the
+A store's writers own every key under its prefix. These keys lie under `replica.access.teams.protected_keys`, where the
 replicas let them read, and only maintainers write.
 
 | Key | Value |
@@ -20,12 +20,12 @@ from typing import Any, Final, Literal, NamedTuple, Self, TypeAlias
 
 import msgspec
 
-from replica.asset_names import split_name
+from replica.access.teams import protected_keys
 from replica.client import KeyValue
 from replica.metadata.model import PROMPT_TAG, Artifact, Asset, Promotion, ProtectionRule, asset_name_of
 from replica.metadata.storage.codec import decode_object, encode
 from replica.metadata.storage.keys import encode_text, hexadecimal
-from replica.teams import protected_keys
+from replica.text.asset_names import split_name
 
 FORMAT: Final = 1
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+from replica.access.teams import ROOT_PREFIX, is_team_name, team_prefix, teams_of
 from replica.client import AsyncStore
 from replica.client.errors import PermissionDenied, Unsupported
 from replica.metadata.storage.keys import Keys
-from replica.teams import ROOT_PREFIX, is_team_name, team_prefix, teams_of
 
 
 def intended_team(prefix: str) -> str:

@@ -1,4 +1,4 @@
-"""What a team (`replica.teams`) occupies, and its removal.
+"""What a team (`replica.access.teams`) occupies, and its removal.
 
 files      its directories in an artifact root, reached directly or through a console
 usage      the size of its keys

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from replica.access.teams import team_prefix
 from replica.client import AsyncStore
 from replica.client.artifact_roots import RootRecord
 from replica.datasets.content.errors import NoData
@@ -21,7 +22,6 @@ from replica.metadata.storage.addresses import ROOT_VARIABLE
 from replica.metadata.storage.artifact_root import PROBE_FILE, RootLocator, consoles_of
 from replica.metadata.storage.file_paths import STORES, parse_path, pinned_directory, prefix_tag, to_location
 from replica.metadata.storage.file_storage import StoredDirectory
-from replica.teams import team_prefix
 
 
 class FileUsage(NamedTuple):

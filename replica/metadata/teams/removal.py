@@ -11,6 +11,7 @@ import asyncio
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
+from replica.access.teams import team_keys, team_prefix
 from replica.client import AsyncStore
 from replica.client.artifact_roots import RootRecord
 from replica.client.errors import Compacted
@@ -25,7 +26,6 @@ from replica.metadata.storage.keys import Keys
 from replica.metadata.teams.files import DirectFiles, FileUsage, ServedFiles, locate_files
 from replica.metadata.teams.grants import Grants, find_grants, revoke_grants
 from replica.metadata.teams.usage import owned_prefixes, scan_keys
-from replica.teams import team_keys, team_prefix
 
 TOMBSTONES: Final = ".synod-removed-teams/"
 _BEGUN: Final = b"begun"

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Sequence
 from typing import NamedTuple
 
+from replica.access.teams import protected_keys, team_keys, team_prefix
 from replica.client import AsyncStore, KeyValue, Range
 from replica.client.errors import PermissionDenied
 from replica.client.ranges import PAGE_KEYS, successor
 from replica.kv.operations import Ranged, prefix_end
-from replica.teams import protected_keys, team_keys, team_prefix
 
 
 class KeyUsage(NamedTuple):

@@ -19,13 +19,13 @@ from typing import Any, Final
 
 import msgspec
 
-from replica.atomic_files import flush_directory
 from replica.datasets.content.errors import ContentError, NoData, UnsafeName
 from replica.datasets.content.publishing.digests import for_each
 from replica.datasets.content.publishing.file_store import write_chunks
 from replica.datasets.content.storage.listing import RESERVED_PREFIX
 from replica.datasets.content.storage.remote import write_bytes
 from replica.datasets.content.storage.sources import Source
+from replica.files.atomic_files import flush_directory
 from replica.metadata.errors import InvalidValue
 from replica.metadata.storage.addresses import root_uri
 from replica.metadata.storage.file_paths import STORE_ID, STORES, hash_path, prefix_tag, to_location

@@ -8,13 +8,13 @@ import sys
 from contextlib import suppress
 from typing import Final
 
+from replica.access.teams import team_of_prefix
 from replica.client.errors import SynodError
 from replica.metadata.backend import Backend
 from replica.metadata.lifecycle.records import Header
 from replica.metadata.storage.artifact_root import CONSOLE_VARIABLE
 from replica.metadata.tracking.processes.uncaught import ipython_shell
-from replica.output import html_text, printable
-from replica.teams import team_of_prefix
+from replica.text.output import html_text, printable
 
 DEFAULT_CONSOLE: Final = "http://127.0.0.1:8400"
 """Where ``synod console`` listens by default."""

@@ -7,7 +7,7 @@ import os
 from pathlib import Path
 from typing import Final
 
-from replica.platforms import home
+from replica.system.platforms import home
 
 LOCAL_URL: Final = "local:"
 

@@ -10,9 +10,9 @@ from typing import BinaryIO, Final
 
 import msgspec
 
-from replica.atomic_files import flush_directory, flush_path
+from replica.files.atomic_files import flush_directory, flush_path
+from replica.files.textfiles import TextFileError, text_lines
 from replica.metadata.transfer.records import FORMAT, VERSION, End, Header, Record
-from replica.textfiles import TextFileError, text_lines
 
 LINE_CHARACTERS_MAX: Final = 64 << 20
 """A longer line is rejected."""

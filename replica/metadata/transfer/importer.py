@@ -7,7 +7,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iter
 from contextlib import ExitStack, asynccontextmanager
 from typing import Final, TypeVar
 
-from replica.asset_names import split_name
 from replica.client import Get, connect_async
 from replica.metadata.batching import batched
 from replica.metadata.errors import InvalidValue
@@ -26,6 +25,7 @@ from replica.metadata.transfer.report import ImportReport
 from replica.metadata.transfer.selection import Names, Selection, resolve
 from replica.metadata.transfer.staging import StagedRecords, stage
 from replica.metadata.transfer.traces import TraceLoader
+from replica.text.asset_names import split_name
 
 R = TypeVar("R")
 

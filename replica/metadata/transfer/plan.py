@@ -6,12 +6,12 @@ from typing import Any, Literal
 
 import msgspec
 
-from replica.asset_names import split_name
 from replica.metadata.identifiers import is_external_run_id
 from replica.metadata.model import FILE_TYPE, AnyObject, Artifact, Execution, Version
 from replica.metadata.storage.file_paths import parse_path
 from replica.metadata.transfer.provenance import Provenance, native_id
 from replica.metadata.transfer.records import ObjectRecord
+from replica.text.asset_names import split_name
 
 
 class Decision(msgspec.Struct, kw_only=True):

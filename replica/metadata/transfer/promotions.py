@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
-from replica.asset_names import rename_asset, split_name
 from replica.metadata.assets.aliases import decode_stamp, validate_alias
 from replica.metadata.assets.ordering import Stamp
 from replica.metadata.assets.promotion_log import StageMove
@@ -24,6 +23,7 @@ from replica.metadata.transfer.objects import active_stage
 from replica.metadata.transfer.plan import Decision, ImportPlan
 from replica.metadata.transfer.records import AliasRecord, ObjectRecord
 from replica.metadata.transfer.report import ImportReport
+from replica.text.asset_names import rename_asset, split_name
 
 VERSIONS_PER_TRANSACTION: Final = 24
 

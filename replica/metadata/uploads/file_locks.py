@@ -34,7 +34,7 @@ from replica.metadata.storage.file_paths import FilePath, parse_path
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.uploads.files import read_upload, register_upload, write_upload
 from replica.metadata.uploads.manifests import find_references, follow_upload, read_batch, require_mutable
-from replica.platforms import now
+from replica.system.platforms import now
 
 LOCK_TIMEOUT_S: Final = 20.0
 RENEW_EVERY_S: Final = 5.0

@@ -29,12 +29,12 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from replica.access.passwords import hash_token, parse_password_token
+from replica.files.textfiles import TextFileError, parse_toml, read_text
 from replica.kv.auth.records import FULL_RIGHTS, SYSTEM_PRINCIPAL, Principal, Rights, Token
 from replica.kv.auth.records import Level as Role
 from replica.kv.auth.rights import interval_denial, level_denial, token_rights
 from replica.kv.operations import ReasonCode
-from replica.passwords import hash_token, parse_password_token
-from replica.textfiles import TextFileError, parse_toml, read_text
 from replica.transport.security import CertificateFields, common_name
 from replica.wire import typed as wire
 

@@ -17,6 +17,7 @@ from typing import Any, Final, Protocol
 
 from msgspec.structs import replace
 
+from replica.access.passwords import hash_token, new_token, parse_password_token, password_token
 from replica.client.errors import SynodError, Unauthenticated, Unavailable
 from replica.kv import operations as kv
 from replica.kv.auth.records import FULL_RIGHTS, AuthRecords, Principal, Proof, User
@@ -28,7 +29,6 @@ from replica.kv.machine import StateMachine
 from replica.kv.memory import MemoryStore
 from replica.node.availability import Availability, Condition
 from replica.node.peers.features import FeatureGate
-from replica.passwords import hash_token, new_token, parse_password_token, password_token
 
 from .access import SYSTEM_GRANT, AccessDenied, Credentials, Grant, Tokens, token_names
 from .audit import AuditLog

@@ -12,7 +12,7 @@ from math import inf
 from typing import Any, Final, Protocol
 
 from replica.driver.protocol_driver import ProtocolDriver
-from replica.platforms import now
+from replica.system.platforms import now
 
 from .stream import ClientStream
 

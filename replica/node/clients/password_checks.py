@@ -18,7 +18,7 @@ from typing import Final
 
 from cachetools import LRUCache
 
-from replica.passwords import hash_password, verify_password
+from replica.access.passwords import hash_password, verify_password
 
 from .access import TooManyAttempts
 

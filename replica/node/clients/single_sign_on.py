@@ -9,6 +9,8 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final, TypeVar
 
+from replica.access.passwords import hash_token
+from replica.access.teams import maintainer_role, team_of_role, team_roles
 from replica.client.errors import (
     AuthChangeFailed,
     InvalidArgument,
@@ -28,9 +30,7 @@ from replica.kv.features import LEVEL_5, LEVEL_6
 from replica.node.config.fields import OidcConfig
 from replica.node.config.group_rules import GroupRule
 from replica.node.peers.features import FeatureGate
-from replica.passwords import hash_token
 from replica.rpc import RpcError, Status
-from replica.teams import maintainer_role, team_of_role, team_roles
 from replica.wire import typed as wire
 
 from .access_control import AccessControl

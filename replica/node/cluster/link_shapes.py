@@ -7,8 +7,8 @@ from typing import Final, Literal
 
 import msgspec
 
-from replica.atomic_files import write_atomically
 from replica.consensus.interface import ReplicaId
+from replica.files.atomic_files import write_atomically
 from replica.transport import LinkFault
 
 FILE_NAME: Final = "LINK-SHAPES"

@@ -15,9 +15,9 @@ file does not change them; only a reconfiguration does. The *addresses* of membe
 subject to consensus.
 """
 
-from replica.addresses import split_address
 from replica.consensus.interface import ConfigurationError
-from replica.textfiles import parse_scalar
+from replica.files.textfiles import parse_scalar
+from replica.text.addresses import split_address
 
 from .fields import (
     Advertise,

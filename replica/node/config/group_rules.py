@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from replica.access.teams import is_team_name, member_roles
 from replica.kv.auth.records import ROOT
-from replica.teams import is_team_name, member_roles
 
 WILDCARD: Final = "{team}"
 

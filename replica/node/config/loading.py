@@ -11,8 +11,8 @@ from typing import Any
 import msgspec
 
 from replica.consensus.interface import ConfigurationError
+from replica.files.textfiles import TextFileError, parse_scalar, read_toml
 from replica.storage.data_directory import is_formatted, resolve_cluster
-from replica.textfiles import TextFileError, parse_scalar, read_toml
 
 from .fields import NodeConfig
 from .memory import lowered_limits

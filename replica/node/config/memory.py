@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from replica import cgroups
+from replica.system import cgroups
 
 from .fields import Limits
 

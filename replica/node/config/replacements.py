@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from replica.atomic_files import write_atomically
+from replica.files.atomic_files import write_atomically
 from replica.storage.data_directory import read_identity
 from replica.storage.errors import StorageError
 

@@ -11,7 +11,6 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from replica.addresses import split_address, split_list
 from replica.consensus.interface import ConfigurationError, parse_options, validate_configuration
 from replica.consensus.membership import with_checked_leader_region
 from replica.consensus.registry import find_protocol
@@ -20,6 +19,7 @@ from replica.consensus.timing import require_overridable
 from replica.extras import MissingExtra, extra
 from replica.kv.operations import BATCH_OPERATIONS_MAX, OPERATION_BYTES_MAX, SESSION_WINDOW
 from replica.storage.data_directory import is_formatted
+from replica.text.addresses import split_address, split_list
 
 from .fields import (
     ArtifactRootConfig,

@@ -18,7 +18,7 @@ from replica.node.config import CompactionPolicy, NodeConfig
 from replica.node.peers.features import FeatureGate
 from replica.node.state import ReplicatedState
 from replica.node.telemetry.logs import Logger
-from replica.platforms import now
+from replica.system.platforms import now
 
 from .compaction import Compactor
 from .lease_expiry import TICK_S, LeaseExpiry

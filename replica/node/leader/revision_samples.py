@@ -14,8 +14,8 @@ from typing import Final
 
 import msgspec
 
-from replica.atomic_files import write_atomically
-from replica.platforms import now
+from replica.files.atomic_files import write_atomically
+from replica.system.platforms import now
 
 NAME: Final = "revision-samples.json"
 

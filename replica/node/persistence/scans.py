@@ -11,11 +11,11 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any, Final, Generic, Protocol, TypeVar
 
-from replica import cgroups
 from replica.kv.long_keys import read_with_long_keys
 from replica.kv.store import Reader
 from replica.storage.recovery import Storage
 from replica.storage.state.scan_process import ScanProcess, ScanProcessUnavailable
+from replica.system import cgroups
 
 T = TypeVar("T")
 Item = TypeVar("Item")

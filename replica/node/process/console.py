@@ -11,9 +11,9 @@ import contextlib
 import shlex
 from typing import Any, Final
 
-from replica.addresses import join_address, split_address, split_list
-from replica.children import python_command
 from replica.node.config import NodeConfig
+from replica.system.children import python_command
+from replica.text.addresses import join_address, split_address, split_list
 
 PAUSE_S: Final = 1.0
 PAUSE_S_MAX: Final = 300.0

@@ -20,7 +20,7 @@ from typing import Final
 
 import msgspec
 
-from replica.atomic_files import write_atomically
+from replica.files.atomic_files import write_atomically
 from replica.kv.retention import DEFAULT_KEEP_S
 from replica.node.clients.access import hash_token
 from replica.node.config import (

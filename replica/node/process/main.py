@@ -14,16 +14,16 @@ from typing import Any, Final
 
 import click
 
-from replica.addresses import join_address, split_address, split_list
 from replica.node.config import NodeConfig
 from replica.node.config.memory import is_tight
 from replica.node.errors import NodeFailure
 from replica.node.process.preflight import warn_of_default_listeners, warn_of_shared_file_system
 from replica.node.replica import GatewayFactory, Replica
 from replica.node.telemetry.logs import configure_standard_logging, make_logger
-from replica.output import printable
-from replica.platforms import keep_freed_memory
 from replica.storage.log.writer import SWITCH_INTERVAL_S
+from replica.system.platforms import keep_freed_memory
+from replica.text.addresses import join_address, split_address, split_list
+from replica.text.output import printable
 
 from .console import supervise_console
 from .reloading import reload, warn_of_readable_secrets

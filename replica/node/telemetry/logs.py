@@ -12,7 +12,7 @@ from typing import Any, Final, TypeAlias
 import structlog
 
 from replica.node.config import LogConfig
-from replica.output import printable, printable_lines
+from replica.text.output import printable, printable_lines
 
 _QUOTED: Final = frozenset(" \t\r\n=\"'")
 """The renderer quotes and escapes a value that contains one of these characters."""

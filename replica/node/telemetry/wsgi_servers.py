@@ -11,7 +11,7 @@ from typing import Any
 from wsgiref.simple_server import WSGIRequestHandler, WSGIServer
 from wsgiref.types import WSGIApplication
 
-from replica.addresses import split_address, split_list
+from replica.text.addresses import split_address, split_list
 
 
 class WsgiServers:

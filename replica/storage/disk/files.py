@@ -6,8 +6,8 @@ import contextlib
 import os
 from pathlib import Path
 
-from replica.atomic_files import AtomicFile, flush_path
-from replica.platforms import flush
+from replica.files.atomic_files import AtomicFile, flush_path
+from replica.system.platforms import flush
 
 DIRECTORY_MODE = 0o700
 FILE_MODE = 0o600

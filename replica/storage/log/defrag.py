@@ -13,9 +13,9 @@ from typing import Any, Final
 
 import msgspec
 
-from replica.platforms import flush
 from replica.storage.disk.environment import PAGE_BYTES
 from replica.storage.disk.files import make_directory, remove_tree
+from replica.system.platforms import flush
 
 COPIED_BYTES_MAX: Final = 64 << 20
 """A larger log is not copied, because the replica would be unresponsive for too long."""

@@ -62,9 +62,9 @@ from zlib import crc32
 import msgspec
 
 from replica.consensus.interface import Discard, Put, Record, Write
-from replica.platforms import flush_data, forget_cached
 from replica.storage.disk.files import FILE_MODE, preallocate, sync_directory
 from replica.storage.errors import CorruptStorage
+from replica.system.platforms import flush_data, forget_cached
 
 from .records import WalCheckpoint
 

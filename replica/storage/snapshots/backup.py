@@ -26,12 +26,12 @@ from typing import BinaryIO, Final
 
 import msgspec
 
-from replica.file_locks import lock
+from replica.files.file_locks import lock
 from replica.kv.batches import array_header
 from replica.kv.operations import KeyValue
-from replica.platforms import O_NOFOLLOW, flush
 from replica.storage.disk.files import FILE_MODE, sync_directory
 from replica.storage.errors import StorageError
+from replica.system.platforms import O_NOFOLLOW, flush
 
 from .frames import FrameReader, frame, open_private
 

@@ -25,10 +25,10 @@ from zlib import crc32
 import msgspec
 
 from replica.driver.manifest import SnapshotManifest
-from replica.platforms import flush
 from replica.storage.errors import CorruptSnapshot, StorageError
 from replica.storage.state.generations import Layer
 from replica.storage.state.layers import LAYOUT
+from replica.system.platforms import flush
 
 from .frames import FrameReader, frame, open_private
 

@@ -21,7 +21,6 @@ import lmdb
 import msgspec
 
 from replica.driver.manifest import SnapshotManifest
-from replica.platforms import flush
 from replica.storage.disk.environment import explain
 from replica.storage.disk.files import DIRECTORY_MODE, sync_directory
 from replica.storage.errors import CorruptSnapshot, StorageError
@@ -40,6 +39,7 @@ from replica.storage.state.scan_process import ScanProcess, ScanProcessUnavailab
 from replica.storage.state.stack import StackView
 from replica.storage.state.store import STATE_MAP_BYTES
 from replica.storage.state.view import StoreView
+from replica.system.platforms import flush
 
 from .format import LAYERED, SnapshotHeader, SnapshotReader, View, write_layered_snapshot, write_snapshot
 from .frames import open_private

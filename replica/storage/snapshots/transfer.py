@@ -24,11 +24,11 @@ from zlib import crc32
 import msgspec
 
 from replica.driver.manifest import SnapshotManifest
-from replica.platforms import flush
 from replica.storage.errors import CorruptSnapshot, WrongCluster
 from replica.storage.state.generations import Layer
 from replica.storage.state.layers import LAYOUT, READABLE
 from replica.storage.state.stack import StackView
+from replica.system.platforms import flush
 
 from .format import LAYERED, SnapshotHeader, SnapshotReader, write_all, write_snapshot
 from .frames import FRAME_BYTES_MAX, open_private

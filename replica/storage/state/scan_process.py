@@ -19,9 +19,9 @@ from pathlib import Path
 from typing import Any, BinaryIO, Final, TypeVar, cast
 
 from replica import __version__
-from replica.children import package_environment, python_command
 from replica.storage.disk.space import FREE_BYTES_MIN
 from replica.storage.errors import StorageError
+from replica.system.children import package_environment, python_command
 
 from .layers import merge_parts, new_layer_name
 from .stack import StackView

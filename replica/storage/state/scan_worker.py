@@ -22,9 +22,10 @@ from typing import Final
 
 import lmdb
 
-from replica import __version__, cgroups
+from replica import __version__
 from replica.storage.disk.environment import TABLES_MAX, open_tables
 from replica.storage.errors import StorageError
+from replica.system import cgroups
 
 from .scan_process import OUT_OF_MEMORY_STATUS
 from .stack import StackView

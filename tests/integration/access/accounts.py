@@ -8,9 +8,9 @@ from functools import partial
 from types import SimpleNamespace
 
 from deploy.security.certificates import CertificateAuthority
+from replica.access.passwords import password_token
+from replica.access.teams import maintainer_role, protected_keys, team_keys
 from replica.client import Unauthenticated, connect_async
-from replica.passwords import password_token
-from replica.teams import maintainer_role, protected_keys, team_keys
 from tests.integration.access.support import add_team, add_user
 from tests.support.nodes import nodes
 

@@ -11,6 +11,8 @@ import pytest
 from anyio.from_thread import start_blocking_portal
 from click.testing import CliRunner
 
+from replica.access.passwords import hash_token
+from replica.access.teams import team_prefix
 from replica.cli import main
 from replica.client import connect
 from replica.metadata import Metadata
@@ -18,8 +20,6 @@ from replica.metadata.run_names import find_files
 from replica.metadata.storage.file_paths import pinned_directory
 from replica.metadata.tracking.artifacts.files import fetch_files
 from replica.metadata.tracking.connections import CONNECTIONS
-from replica.passwords import hash_token
-from replica.teams import team_prefix
 from tests.integration.console.support import served
 from tests.support.file_site import read_tree
 from tests.support.mlflow_routes import API, FILES

@@ -5,10 +5,10 @@ from contextlib import asynccontextmanager
 
 import httpx
 
+from replica.access.passwords import parse_password_token
+from replica.access.teams import team_prefix, team_roles
 from replica.console import Settings, create_app
 from replica.metadata import AsyncMetadata
-from replica.passwords import parse_password_token
-from replica.teams import team_prefix, team_roles
 
 
 @asynccontextmanager

@@ -4,8 +4,8 @@ import time
 
 import pytest
 
+from replica.access.passwords import password_token
 from replica.client import Unavailable
-from replica.passwords import password_token
 from tests.integration.access.accounts import access_of, company, credential_of, paste, text_of
 from tests.integration.access.support import console_client, post_form
 

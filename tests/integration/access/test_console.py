@@ -8,12 +8,12 @@ from types import SimpleNamespace
 import httpx
 import pytest
 
+from replica.access.passwords import password_token
 from replica.client import Unsupported, connect_async
 from replica.kv import operations as kv
 from replica.metadata import AsyncMetadata
 from replica.metadata.mlflow.store import MlflowStore
 from replica.metadata.model import FILE_TYPE
-from replica.passwords import password_token
 from tests.integration.access import rules
 from tests.integration.access.support import add_user, authorization, console_client, post_form, sign_in_fields
 from tests.support.mlflow import console_process, mlflow_python, run_script

@@ -6,12 +6,12 @@ from contextlib import asynccontextmanager
 import httpx
 import pytest
 
+from replica.access.passwords import hash_token
 from replica.client import connect_async
 from replica.gateways.etcd import admission
 from replica.node.clients.password_checks import FAILURES_MAX
 from replica.node.maintenance import housekeeping
 from replica.node.peers.features import FeatureGate
-from replica.passwords import hash_token
 from replica.rpc import Channel, RpcError, Status
 from replica.transport import LinkFault
 from replica.wire.etcd import rpc_pb2 as pb

@@ -1,8 +1,8 @@
 """Under access control, a team's first visitor lets the console fill that team's index, and no other."""
 
+from replica.access.teams import team_prefix
 from replica.console.mlflow.index_warmup import IndexWarmer
 from replica.metadata import AsyncMetadata
-from replica.teams import team_prefix
 from tests.integration.access.test_teams_console import ANN, BOB, bearer, site
 from tests.unit.console.test_index import SEARCH
 from tests.unit.console.test_index_warmup import add_runs, warming

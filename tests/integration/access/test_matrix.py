@@ -13,6 +13,8 @@ from google.protobuf.empty_pb2 import Empty
 from google.protobuf.json_format import MessageToDict
 
 from deploy.security.certificates import CertificateAuthority
+from replica.access.passwords import hash_token, password_token
+from replica.access.teams import member_roles, protected_keys, team_prefix
 from replica.client import LeaseExists, PermissionDenied, SynodError, Unauthenticated, Unavailable, connect_async
 from replica.console import Settings, create_app
 from replica.console.artifacts.root import ArtifactRoot
@@ -24,10 +26,8 @@ from replica.kv.auth.records import SYSTEM_PRINCIPAL, Token
 from replica.metadata import AsyncMetadata
 from replica.metadata.model import FILE_TYPE
 from replica.node.availability import Condition
-from replica.passwords import hash_token, password_token
 from replica.rpc import Channel, Status, TlsFiles
 from replica.rpc.tls import Contexts
-from replica.teams import member_roles, protected_keys, team_prefix
 from tests.integration.access import rules
 from tests.integration.access.support import (
     add_team,

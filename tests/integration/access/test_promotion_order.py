@@ -13,13 +13,13 @@ from types import SimpleNamespace
 import httpx
 import pytest
 
+from replica.access.teams import protected_keys
 from replica.client import connect_async
 from replica.metadata import AsyncMetadata, NotFound, Superseded, WrongState
 from replica.metadata.assets import pinned_files
 from replica.metadata.assets.models import ModelStore
 from replica.metadata.assets.request_order import RequestOrder
 from replica.metadata.tracking.artifacts.files import LONG_UPLOAD_BYTES
-from replica.teams import protected_keys
 from tests.integration.access.protected_team import GOOD, OTHER
 from tests.integration.console.support import served
 from tests.support.mlflow import mlflow_python, run_script

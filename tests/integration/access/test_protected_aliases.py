@@ -8,6 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 import synod
+from replica.access.teams import protected_keys
 from replica.backup.restore import restore_embedded
 from replica.client import Unsupported, connect
 from replica.metadata import Metadata, NotFound, PartlyProtected, Protected, WrongState
@@ -15,7 +16,6 @@ from replica.metadata.run_names import find_files
 from replica.metadata.storage.codec import encode_object
 from replica.metadata.storage.keys import Keys
 from replica.metadata.tracking.artifacts.files import fetch_files
-from replica.teams import protected_keys
 from tests.integration.access.protected_team import ADMIN, GOOD, OTHER, Member, protected_team, running_site
 from tests.support.file_site import read_tree
 from tests.support.mlflow import mlflow_python, run_script

@@ -10,11 +10,11 @@ import pytest
 from msgspec.structs import replace
 
 import synod
+from replica.access.teams import protected_keys
 from replica.client import PermissionDenied, SynodError
 from replica.datasets.content import ContentError
 from replica.metadata.storage.codec import encode, encode_object
 from replica.metadata.storage.keys import Keys
-from replica.teams import protected_keys
 from tests.integration.access.protected_team import GOOD, OTHER
 from tests.model import guard
 from tests.support.mlflow_routes import FILE, FILES, NATIVE, WRITES, Scenario

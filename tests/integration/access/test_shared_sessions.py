@@ -8,13 +8,13 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
+from replica.access.passwords import hash_token
 from replica.client import InvalidArgument, Unsupported, connect_async
 from replica.client.auth import SignIns
 from replica.console import Settings, create_app
 from replica.console.auth.cookie_keys import CookieKeys
 from replica.console.auth.sessions import SHARED_LIFETIME_S
 from replica.metadata import AsyncMetadata
-from replica.passwords import hash_token
 from tests.integration.access.support import add_team, console_client, post_form, stand_in_ui
 from tests.support.nodes import free_addresses, nodes
 from tests.support.releases import imitate_release

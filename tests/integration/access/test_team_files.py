@@ -2,10 +2,10 @@
 
 import pytest
 
+from replica.access.passwords import password_token
 from replica.client import connect_async
 from replica.metadata import AsyncMetadata
 from replica.metadata.mlflow import MlflowStore
-from replica.passwords import password_token
 from tests.integration.access.support import add_user, authorization, console_client
 from tests.support.file_site import FileSite, Refused
 from tests.support.nodes import nodes

@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
+from replica.access.teams import protected_keys, team_prefix
 from replica.client import AsyncStore, PermissionDenied, Unauthenticated, Unavailable
 from replica.client.errors import Compacted
 from replica.kv.operations import DeleteRange
 from replica.metadata import Metadata, WrongLayout
 from replica.metadata.storage.file_paths import confined_directory, pinned_directory, prefix_tag
 from replica.metadata.teams import usage
-from replica.teams import protected_keys, team_prefix
 from tests.support.mlflow_routes import API, NATIVE
 from tests.support.s3 import BUCKET, s3_client, s3_server
 from tests.support.team_site import team_site

@@ -12,14 +12,14 @@ from click.testing import CliRunner
 from msgspec.msgpack import encode
 
 import synod
+from replica.access.passwords import password_token
+from replica.access.teams import team_prefix
 from replica.cli import main
 from replica.client import connect_async
 from replica.metadata import AsyncMetadata
 from replica.metadata.objects.file_registry import Registration, Release
 from replica.metadata.storage.file_paths import parse_path, prefix_tag
 from replica.metadata.tracking.connections import CONNECTIONS
-from replica.passwords import password_token
-from replica.teams import team_prefix
 from tests.integration.access import rules
 from tests.integration.access.support import add_team, add_user, authorization, console_client, post_form
 from tests.integration.console.support import served

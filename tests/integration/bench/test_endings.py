@@ -22,8 +22,8 @@ from deploy import Cluster
 from deploy.configuration.layout import FILE_NAME, load
 from deploy.drivers.docker import LABEL
 from deploy.local_cluster.leftovers import remove_leftovers
-from replica.children import python_command
-from replica.threads import run_to_completion
+from replica.system.children import python_command
+from replica.system.threads import run_to_completion
 from tests.support.containers import engine
 
 TIMEOUT_S = 400.0

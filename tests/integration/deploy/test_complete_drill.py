@@ -15,9 +15,9 @@ import tomli_w
 
 import synod
 from deploy.drivers.base import free_ports
+from replica.access.teams import team_prefix
 from replica.client import MaybeCommitted
 from replica.client.errors import PermissionDenied, Unauthenticated, WrongCluster
-from replica.teams import team_prefix
 from tests.support.containers import PROJECT
 from tests.support.docs import shell_blocks
 from tests.support.peers import BUSY_MACHINE_TIMEOUTS

@@ -16,9 +16,9 @@ from click.testing import CliRunner, Result
 from deploy import Cluster, ClusterError
 from deploy.administration import admin
 from deploy.drivers.docker import LABEL, why_no_disk_faults
-from replica.children import python_command
 from replica.cli import main
 from replica.client import SynodError, connect
+from replica.system.children import python_command
 from tests.support.clusters import wait_for_leader
 from tests.support.containers import (
     BASE,

@@ -11,7 +11,7 @@ from deploy.cluster import Cluster
 from replica.cli import main
 from replica.cli.connection import DEFAULT_ENDPOINTS
 from replica.client import Unavailable
-from replica.cluster_directory import is_in_service
+from replica.files.cluster_directory import is_in_service
 
 STRICT = [
     "backup file",

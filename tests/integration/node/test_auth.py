@@ -12,6 +12,7 @@ import pytest
 from click.testing import CliRunner
 
 from deploy.security.certificates import CertificateAuthority
+from replica.access.passwords import password_token
 from replica.cli import main
 from replica.client import MaybeCommitted, PermissionDenied, Unauthenticated, Unsupported, connect_async
 from replica.kv import operations as kv
@@ -21,7 +22,6 @@ from replica.node.availability import Condition
 from replica.node.clients import access
 from replica.node.maintenance import housekeeping
 from replica.node.telemetry.health_state import Check
-from replica.passwords import password_token
 from replica.transport import LinkFault
 from replica.wire import typed as wire
 from tests.integration.node.test_security import client, client_tls, start

@@ -10,7 +10,6 @@ import tomli_w
 from click.testing import CliRunner
 
 from deploy import health
-from replica.addresses import split_address
 from replica.cli import main
 from replica.client import connect_async
 from replica.gateways import make_gateway
@@ -19,6 +18,7 @@ from replica.node.errors import CannotListen
 from replica.node.process.reloading import reload
 from replica.node.replica import Replica
 from replica.rpc import Channel
+from replica.text.addresses import split_address
 from replica.wire import typed as wire
 from replica.wire.etcd import rpc_pb2 as pb
 from tests.support.nodes import eventually, free_addresses, nodes, quiet_logger

@@ -6,14 +6,14 @@ import httpx
 import pytest
 import yaml
 
-from replica import cgroups
-from replica.children import python_command
 from replica.client import connect_async
 from replica.node.config import Limits, load_config
 from replica.node.config.shared import shared_settings
 from replica.node.persistence import scans
 from replica.rpc import Channel, RpcError
 from replica.storage.state import scan_process
+from replica.system import cgroups
+from replica.system.children import python_command
 from replica.wire.etcd import rpc_pb2 as pb
 from tests.support import scan_jobs
 from tests.support.containers import PROJECT
@@ -111,7 +111,7 @@ async def test_a_refusal_names_the_limit_and_a_transaction_is_applied_all_the_sa
 async def test_a_child_that_runs_short_of_memory_fails_only_its_scan(tmp_path, monkeypatch, limit_to, used):
     process = limit_to(256 * MIB, used)
     program = (
-        f"import pathlib, runpy, replica.cgroups as c; c.OWN_PROCESS = pathlib.Path({str(process)!r}); "
+        f"import pathlib, runpy, replica.system.cgroups as c; c.OWN_PROCESS = pathlib.Path({str(process)!r}); "
         "runpy.run_module('replica.storage.state.scan_worker', run_name='__main__')"
     )
     monkeypatch.setattr(scan_process, "python_command", lambda _m, _name, *rest: python_command("-c", program, *rest))

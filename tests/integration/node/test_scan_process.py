@@ -12,7 +12,6 @@ import msgspec
 import psutil
 import pytest
 
-from replica.children import package_environment, python_command
 from replica.client import connect_async
 from replica.kv.features import LEVEL_3
 from replica.kv.layout import CorruptState
@@ -21,6 +20,7 @@ from replica.node.persistence import scans
 from replica.rpc import Channel
 from replica.storage.snapshots import store as snapshot_store
 from replica.storage.state import scan_process
+from replica.system.children import package_environment, python_command
 from replica.wire import typed as wire
 from replica.wire.etcd import rpc_pb2 as pb
 from tests.support import scan_jobs

@@ -8,7 +8,7 @@ import pytest
 from bench.micro.harness import running_cluster
 from bench.micro.micro_metadata.upkeep import STEPS, find_violations
 from bench.micro.micro_metadata.upkeep_load import StepReport
-from replica.children import python_command
+from replica.system.children import python_command
 
 
 def test_violations_are_named():

@@ -36,7 +36,7 @@ def test_a_failed_save_leaves_the_layout_unchanged(tmp_path: Path, monkeypatch: 
 
     cluster = Cluster.create(tmp_path / "c", replicas=3, base_port=0)
     before = (tmp_path / "c" / FILE_NAME).read_bytes()
-    monkeypatch.setattr("replica.atomic_files.flush", full)
+    monkeypatch.setattr("replica.files.atomic_files.flush", full)
     with pytest.raises(ClusterError, match="is unchanged \\(No space left on device\\)"):
         cluster.down()
     assert (tmp_path / "c" / FILE_NAME).read_bytes() == before

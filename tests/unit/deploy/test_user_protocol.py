@@ -9,7 +9,7 @@ import pytest
 
 from deploy.drivers import DriverError
 from deploy.drivers.user_protocol import ROOT, name_in_container, protocol_files, stage_protocol
-from replica.children import python_command
+from replica.system.children import python_command
 
 RAFT = "from replica.consensus.raft import PROTOCOL\n"
 

@@ -5,6 +5,7 @@ import random
 import pytest
 from msgspec.structs import replace
 
+from replica.access.passwords import hash_token
 from replica.kv import operations as kv
 from replica.kv.auth.records import SYSTEM_PRINCIPAL, Permission, Token
 from replica.kv.auth.state import LEVEL_6_PREFIXES, AuthState
@@ -12,7 +13,6 @@ from replica.kv.batches import MalformedOperation, check_operation, encode_opera
 from replica.kv.export import setting_records
 from replica.kv.features import LEVEL_5, LEVEL_6, unmet_requirement
 from replica.kv.operations import AuthFailure
-from replica.passwords import hash_token
 from tests.support.sweeps import sweep
 from tests.unit.kv.support import codes
 from tests.unit.kv.test_auth import ADA, DENIED, PUT, ROOT, UNKNOWN, by_token, run, secured

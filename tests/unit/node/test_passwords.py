@@ -7,6 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from replica.access.passwords import hash_password, parse_password_token, password_token, verify_password
 from replica.client import Unauthenticated
 from replica.console.auth import password_attempts
 from replica.kv import operations as kv
@@ -14,7 +15,6 @@ from replica.node.clients import password_checks
 from replica.node.clients.access import TooManyAttempts
 from replica.node.clients.audit import DENIALS_PER_S_MAX, AuditLog
 from replica.node.clients.password_checks import FAILURE_INTERVAL_S, FAILURES_MAX, QUEUED_PER_HOST_MAX, PasswordChecker
-from replica.passwords import hash_password, parse_password_token, password_token, verify_password
 
 
 @pytest.fixture

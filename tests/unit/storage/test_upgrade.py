@@ -58,7 +58,7 @@ def syncs_after_one_failure(monkeypatch):
                     raise failures.pop()
                 syncs.append(directory)
 
-        monkeypatch.setattr("replica.atomic_files.flush", flush)
+        monkeypatch.setattr("replica.files.atomic_files.flush", flush)
         return syncs
 
     return intercept

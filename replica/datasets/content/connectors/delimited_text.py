@@ -22,7 +22,7 @@ from replica.datasets.content.delimited.headers import MISSING
 from replica.datasets.content.options import ReadOptions
 from replica.datasets.content.tables.formats import TableFile
 from replica.datasets.simple_csv import parse_csv
-from replica.textfiles import decode_text
+from replica.files.textfiles import decode_text
 
 CHUNK_CHARACTERS: Final = 4 << 20
 

@@ -8,14 +8,14 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Final
 
-from replica.atomic_files import AtomicFile
 from replica.datasets.content.errors import Changed, ContentError, NoData, WriteFailed
 from replica.datasets.content.manifest import File, Manifest
 from replica.datasets.content.publishing.digests import ProgressMeter, digest_file, for_each, matches, metered
 from replica.datasets.content.storage.listing import RESERVED_PREFIX
 from replica.datasets.content.storage.remote import put_file, remove_file
 from replica.datasets.content.storage.sources import Source, is_web
-from replica.scratch_files import scratch_file
+from replica.files.atomic_files import AtomicFile
+from replica.files.scratch_files import scratch_file
 
 MKDIR_ATTEMPTS: Final = 8
 

@@ -32,7 +32,7 @@ from replica.datasets.content.publishing.digests import matches
 from replica.datasets.content.publishing.file_store import set_executable
 from replica.datasets.content.storage.listing import RESERVED_PREFIX, abbreviate, check_name
 from replica.datasets.content.storage.sources import Source
-from replica.file_locks import lock_if_supported
+from replica.files.file_locks import lock_if_supported
 
 RECEIPT_ATTRIBUTE: Final = "user.synod.receipt.1"
 STAGING_PREFIX: Final = f"{RESERVED_PREFIX}download-"

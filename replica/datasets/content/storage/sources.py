@@ -19,7 +19,7 @@ from urllib.parse import quote, unquote, urlsplit
 from replica.datasets.content.errors import AccessDenied, Changed, ContentError, MissingLibrary, NoData, Unavailable
 from replica.datasets.content.storage.drivers import resolve
 from replica.extras import install_command
-from replica.platforms import native_path
+from replica.system.platforms import native_path
 
 if TYPE_CHECKING:
     from replica.datasets.content.storage.console_files import ConsoleFiles

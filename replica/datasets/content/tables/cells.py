@@ -19,7 +19,7 @@ from replica.datasets.content.options import ReadOptions, Warn
 from replica.datasets.content.storage.sources import Source, file_name
 from replica.datasets.content.tables.formats import SUFFIXES, TableFile, suffix_of
 from replica.datasets.content.tables.workbooks import Sheet
-from replica.scratch_files import scratch_file
+from replica.files.scratch_files import scratch_file
 
 
 def read_cells(location: str, options: ReadOptions, warn: Warn, cells_max: int) -> tuple[list[str], list[list[str]]]:

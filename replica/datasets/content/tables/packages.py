@@ -15,11 +15,11 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from replica.asset_names import part_name
 from replica.datasets.content.errors import ContentError, WrongKey, warn_about
 from replica.datasets.content.manifest import MANIFEST, PATH, Manifest
 from replica.datasets.content.tables.joins import JoinedTable
 from replica.datasets.interfaces import ANNOTATION, SPLIT, is_report
+from replica.text.asset_names import part_name
 
 if TYPE_CHECKING:
     from replica.datasets.content.tables.table import Table

@@ -22,7 +22,7 @@ CELL_BYTES: Final = 8
 
 def measure_sheet(content: bytes, name: str | None) -> int:
     """Return the decoded size of a sheet, or of all sheets; ``sys.maxsize`` if the child's limits do not suffice."""
-    from replica.children import python_command  # here, because the child may not find this package
+    from replica.system.children import python_command  # here, because the child may not find this package
 
     command = python_command("-P", __file__, json.dumps(name))
     try:

@@ -10,7 +10,6 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
-from replica.asset_names import split_name
 from replica.datasets.content.storage.drivers import is_chained
 from replica.datasets.content.storage.sources import local_path
 from replica.metadata.mlflow.errors import MlflowError, invalid
@@ -22,6 +21,7 @@ from replica.metadata.mlflow.validation import LOCATION_CHARACTERS_MAX, require,
 from replica.metadata.model import Artifact
 from replica.metadata.storage.pin_records import PROMPT_SOURCES
 from replica.metadata.uploads.locations import Locations, has_relative_part, is_inside, proxied_path
+from replica.text.asset_names import split_name
 
 HOST_SCHEMES: Final = frozenset({"ftp", "sftp", "hdfs", "viewfs", "http", "https", "r2", "b2", "abfss"})
 """Schemes that name a host to connect to, which MLflow's server refuses too."""

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from replica.metadata.tracking.artifacts.files import UnusableSource, UploadFailed
 from replica.metadata.tracking.settings import logger
 from replica.metadata.tracking.spooling.records import LoggedFile
-from replica.platforms import flush
+from replica.system.platforms import flush
 
 RESERVE_BYTES_MAX: Final = 1 << 30
 """A copy leaves its own size free, up to this much, because the training needs the disk too."""

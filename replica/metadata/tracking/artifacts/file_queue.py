@@ -28,7 +28,7 @@ from replica.metadata.tracking.artifacts.files import StorageUnreachable, Upload
 from replica.metadata.tracking.settings import logger
 from replica.metadata.tracking.spooling.records import Cursor, LoggedFile
 from replica.metadata.tracking.spooling.spool import Log, LogWriter
-from replica.platforms import now
+from replica.system.platforms import now
 
 BACKLOG_FILES: Final = 2
 BACKLOG_BYTES: Final = 64 << 20

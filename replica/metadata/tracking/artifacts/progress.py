@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from replica.output import printable
+from replica.text.output import printable
 
 DELAY_S: Final = 1.0
 """Shorter transfers print nothing."""

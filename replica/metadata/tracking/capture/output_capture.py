@@ -27,7 +27,7 @@ from replica.metadata.tracking.recorder import Recorder
 from replica.metadata.tracking.settings import logger
 from replica.metadata.tracking.spooling.records import LoggedFile
 from replica.metadata.tracking.spooling.spool import LogWriter
-from replica.platforms import now
+from replica.system.platforms import now
 
 OUTPUT_DIRECTORY: Final = "logs"
 OUTPUT_FILE: Final = re.compile(r"\d{8}T\d{6}\.\d{3}Z-rank(\d{1,9})\.log")

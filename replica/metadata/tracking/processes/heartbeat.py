@@ -16,7 +16,7 @@ from replica.metadata.backend import Backend
 from replica.metadata.errors import RunLost
 from replica.metadata.lifecycle.records import Header
 from replica.metadata.lifecycle.states import lease_ended, reclaim_run
-from replica.platforms import now
+from replica.system.platforms import now
 
 RENEWALS: Final = 3
 """Renewals within the lease's time to live."""

@@ -34,7 +34,7 @@ from replica.metadata.tracking.result import DeclaredResult
 from replica.metadata.tracking.settings import logger, spool_root
 from replica.metadata.tracking.upload.backfill import can_backfill
 from replica.metadata.tracking.upload.flusher import ANSWER_TIMEOUT_S, RETRY_S, UPLOAD_EVERY_S, Flusher
-from replica.platforms import now
+from replica.system.platforms import now
 
 R = TypeVar("R")
 

@@ -23,7 +23,7 @@ from replica.metadata.model import COMPLETE, RUNNING, Execution
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.tracking.processes.launch import same_launch
 from replica.metadata.tracking.settings import logger
-from replica.platforms import now
+from replica.system.platforms import now
 
 RANK_TAG: Final = "synod.rank"
 """The rank that started a run without a key. Unless that is 0, any rank resumes the run as its owner."""

@@ -41,7 +41,7 @@ from replica.metadata.tracking.spooling.spool import logs_in
 from replica.metadata.tracking.upload.flusher import UPLOAD_EVERY_S, Flusher
 from replica.metadata.tracking.upload.handover import upload_own_attempts
 from replica.ownership.process import Liveness
-from replica.platforms import now
+from replica.system.platforms import now
 
 R = TypeVar("R")
 

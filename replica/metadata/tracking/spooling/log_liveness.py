@@ -14,10 +14,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from replica.file_locks import LocksUnsupported, lock, lock_if_supported
+from replica.files.file_locks import LocksUnsupported, lock, lock_if_supported
 from replica.ownership import mounts
 from replica.ownership.process import Liveness, ProcessRecord
-from replica.platforms import O_BINARY
+from replica.system.platforms import O_BINARY
 
 WRITER_FILE: Final = "writer.json"
 

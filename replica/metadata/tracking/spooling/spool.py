@@ -25,15 +25,15 @@ from typing import Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
-from replica.atomic_files import AtomicFile, flush_directory, flush_path, write_locked
 from replica.client.forking import GUARD
+from replica.files.atomic_files import AtomicFile, flush_directory, flush_path, write_locked
 from replica.metadata.errors import WrongLayout
 from replica.metadata.lifecycle.records import FORMATS, Header
 from replica.metadata.tracking.settings import logger
 from replica.metadata.tracking.spooling.log_liveness import WriterMark, writer_liveness
 from replica.metadata.tracking.spooling.records import Cursor, Points, Record
 from replica.ownership.process import Liveness
-from replica.platforms import O_BINARY
+from replica.system.platforms import O_BINARY
 
 SEGMENT_BYTES: Final = 4 << 20
 

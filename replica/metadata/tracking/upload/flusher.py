@@ -23,7 +23,7 @@ from replica.metadata.tracking.spooling.records import Cursor
 from replica.metadata.tracking.spooling.spool import logs_in
 from replica.metadata.tracking.upload.handover import recover_attempts
 from replica.metadata.tracking.upload.uploader import Uploader, unless_stalled
-from replica.platforms import now
+from replica.system.platforms import now
 
 R = TypeVar("R")
 

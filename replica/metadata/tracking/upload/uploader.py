@@ -95,7 +95,7 @@ from replica.metadata.tracking.spooling.spool import Batch, Log
 from replica.metadata.tracking.upload.backfill import Backfill, plan_backfill
 from replica.metadata.tracking.upload.late_models import OutputRegistrar, RunOutputs, attempt_keys
 from replica.metadata.tracking.upload.losses import predates_restore, report_gap, require_files, require_input
-from replica.platforms import now
+from replica.system.platforms import now
 
 R = TypeVar("R")
 

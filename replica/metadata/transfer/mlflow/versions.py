@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from typing import Any, Final
 
-from replica.asset_names import split_name
 from replica.metadata.assets.stages import ACTIVE_STAGES, ARCHIVED_STAGE, NO_STAGE, STAGES
 from replica.metadata.assets.versions import next_version
 from replica.metadata.errors import AlreadyExists
@@ -33,6 +32,7 @@ from replica.metadata.transfer.mlflow.job import ImportJob, fingerprint
 from replica.metadata.transfer.mlflow.moves import has_moved
 from replica.metadata.transfer.mlflow.registry import RegistryImporter, alias_fields, description_tag, version_fields
 from replica.metadata.transfer.mlflow.source import Row, run_id_here
+from replica.text.asset_names import split_name
 
 DELETED_STAGE: Final = "Deleted_Internal"
 

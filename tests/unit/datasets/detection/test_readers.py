@@ -5,7 +5,7 @@ import random
 import pytest
 
 from replica.datasets.detection import TableError, read_labels, read_table
-from replica.textfiles import TextFileError
+from replica.files.textfiles import TextFileError
 
 PLAIN = "name,city,size\nAda,Wien,1.5\nBo,Graz,2\nCy,,3\n"
 

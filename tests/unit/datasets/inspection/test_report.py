@@ -6,7 +6,7 @@ from html.parser import HTMLParser
 import numpy as np
 
 from replica.datasets.inspection import LogisticProbe, Model, hypothesis, inspect, ngrams
-from replica.output import printable
+from replica.text.output import printable
 
 from .conftest import Letters, texts
 

@@ -5,10 +5,10 @@ import shutil
 
 import pytest
 
-from replica.atomic_files import AtomicFile
 from replica.client import connect_async
 from replica.datasets.content import upload
 from replica.datasets.content.storage.sources import local_path
+from replica.files.atomic_files import AtomicFile
 from replica.metadata import AsyncMetadata, InvalidValue, WrongState
 from replica.metadata.check import check
 from replica.metadata.model import now_ms

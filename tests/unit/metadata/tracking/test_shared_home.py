@@ -22,7 +22,7 @@ import synod
 from replica.cli import main
 from replica.client.port import PortOptions, open_port
 from replica.client.session.connection import Connection
-from replica.file_locks import best_effort_lock
+from replica.files.file_locks import best_effort_lock
 from replica.metadata.lifecycle.records import Begin, End, Header
 from replica.metadata.tracking import local
 from replica.metadata.tracking.spooling.records import Points
@@ -130,7 +130,7 @@ def test_one_of_many_claims_wins_without_locks(tmp_path, monkeypatch, stale):
 
 
 def test_threads_exclude_each_other_without_flock(tmp_path, monkeypatch):
-    monkeypatch.setattr("replica.file_locks.fcntl", None)
+    monkeypatch.setattr("replica.files.file_locks.fcntl", None)
 
     def enter(_):
         with best_effort_lock(tmp_path / "lock"):

@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-_ROOT: Final = Path(__file__).parents[1]
+_ROOT: Final = Path(__file__).parents[2]
 _SAFE_PATH: Final = "PYTHONSAFEPATH"
 
 
@@ -28,7 +28,7 @@ def python_command(*arguments: str, cwd: Path | None = None) -> list[str]:
 
 def package_environment() -> dict[str, str]:
     """Return an environment in which a child finds this package where this process found it, installed or not."""
-    paths = [str(Path(__file__).resolve().parents[1]), *filter(None, [os.environ.get("PYTHONPATH")])]
+    paths = [str(Path(__file__).resolve().parents[2]), *filter(None, [os.environ.get("PYTHONPATH")])]
     return {**os.environ, "PYTHONPATH": os.pathsep.join(paths)}
 
 

@@ -102,7 +102,7 @@ class DaskPool:
 
             from distributed import get_worker
 
-            command = [sys.executable, "-P", "-c", "import replica.dask_pool as pool; pool.serve_task()"]
+            command = [sys.executable, "-P", "-c", "import replica.system.dask_pool as pool; pool.serve_task()"]
             done = subprocess.run(command, input=request, capture_output=True, check=False)
             return get_worker().address, done.returncode, done.stdout, done.stderr[-4096:]
 

@@ -9,8 +9,8 @@ import sys
 from contextlib import ExitStack, suppress
 from typing import BinaryIO, Final
 
-from replica.file_locks import lock_if_supported
-from replica.platforms import O_BINARY, O_NOFOLLOW, flush
+from replica.files.file_locks import lock_if_supported
+from replica.system.platforms import O_BINARY, O_NOFOLLOW, flush
 
 TEMPORARY_PREFIX: Final = ".synod-"
 TEMPORARY_SUFFIX: Final = ".part"

@@ -1,0 +1,1 @@
+"""Access control that clients, replicas and consoles share: password hashing, and the naming convention of teams."""

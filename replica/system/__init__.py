@@ -1,0 +1,1 @@
+"""The operating system and other processes, for all packages: platforms, memory limits, threads, children and Dask."""

@@ -1,0 +1,1 @@
+"""Parsing and escaping of text, for all packages: addresses, names of versions, terminal output and CSV cells."""
