@@ -290,6 +290,12 @@ def _start_on(store: Store, prefix: str, spec: RunSpec) -> SyncRun:
 
     def finish_at_exit() -> None:
         is_current = not run.is_owner or CELLS.is_current(run._started._owner.recorder)
+        if LAST_STATEMENT.has_unknown_status and run.is_owner and not run._started._owner.terminated:
+            logger.warning(
+                "run %s ends as COMPLETE, although the process may be failing: Python 3.11 does not show the status of "
+                "this exit. To record it, write `with synod.start_run() as run:`",
+                run.ref,
+            )
         try:
             run.finish(LAST_STATEMENT.error() if is_current else None)
         except RunLost as error:

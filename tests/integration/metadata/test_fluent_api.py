@@ -133,15 +133,15 @@ def test_every_exported_name_of_synod_resolves():
     assert not hasattr(synod, "nothing")
 
 
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="needs sys.monitoring")
 def test_the_exit_status_decides_how_a_run_without_a_block_ends(laptop):
     programs = {
-        "sys.exit(start() or 3)": "FAILED",
-        "start(); raise SystemExit('no data')": "FAILED",
+        "start()\ntry: sys.exit(3)\nfinally: pass": "FAILED",
         "start(); sys.exit(0)": "COMPLETE",
         "start()\nwith contextlib.suppress(SystemExit): (lambda: sys.exit(2))()": "COMPLETE",
         "start(); _thread.start_new_thread(leave, ())\nwhile not left or _thread._count() > left[0]: pass": "COMPLETE",
     }
+    if sys.version_info >= (3, 12):
+        programs |= {"sys.exit(start() or 3)": "FAILED", "start(); raise SystemExit('no data')": "FAILED"}
     prelude = """
 import _thread, contextlib
 left = []
@@ -155,3 +155,12 @@ def leave():
         run = int((training := laptop.start(prelude + program)).read_line())
         training.wait()
         assert laptop.md.get(run).state == state, program
+
+
+@pytest.mark.skipif(sys.version_info >= (3, 12), reason="sys.monitoring shows every status")
+def test_an_exit_status_that_python_hides_gives_a_warning(laptop):
+    prelude = "import logging\nlogging.basicConfig(stream=sys.stdout, format='%(message)s')\n"
+    training = laptop.start(prelude + "sys.exit(say(synod.start_run().id) or 3)")
+    run = int(training.read_line())
+    assert f"run {run} ends as COMPLETE, although" in training.read_line()
+    training.wait()

@@ -2,24 +2,20 @@
 
 An interactive session survives exceptions, and ``sys.last_value`` outlives later statements. There the statements are
 followed: IPython's cells by its events, and those of Python's own prompt by an audit hook.
-
-Python reports no uncaught `SystemExit`, and tells ``atexit`` handlers no status. From Python 3.12 on,
-``sys.monitoring`` shows the exception as it leaves the main thread's outermost frame.
 """
 
 from __future__ import annotations
 
-import atexit
 import re
 import sys
-import threading
 from types import CodeType
 from typing import Any, Final
+
+from replica.metadata.tracking.processes.exit_status import ExitStatus
 
 _PROMPT_FILES: Final = ("<stdin", "<python-input", "<console>")
 _EXIT_NAMES: Final = frozenset({"exit", "quit", "sys"})
 _EMPTY_OR_EXIT: Final = re.compile(r"(?:(?:exit|quit)(?:\(.*\))?)?")
-_UNRESERVED_TOOL_IDS: Final = (4, 3)
 
 
 class LastStatement:
@@ -30,14 +26,13 @@ class LastStatement:
         self._cell: Any = None
         """IPython's result of the last cell."""
         self._earlier_error: BaseException | None = None
-        self._hooked = self._monitoring = False
-        self._exit: SystemExit | None = None
+        self._hooked = False
+        self._exit = ExitStatus()
 
     def track(self) -> None:
         """Start tracking, and disregard the exceptions so far."""
         self._earlier_error, self._cell = _last_reported(), None
-        if not self._monitoring:
-            self._monitor_exit()
+        self._exit.install()
         shell = ipython_shell()
         if shell is not None:
             if shell is not self._shell:
@@ -49,27 +44,18 @@ class LastStatement:
 
     def error(self) -> BaseException | None:
         """Return the exception of the last statement, or None."""
-        if self._exit is not None and self._exit.code not in (None, 0):
-            return self._exit
+        if (uncaught := self._exit.uncaught) is not None and uncaught.code not in (None, 0):
+            return uncaught
         reported = _last_reported()
         if reported is not self._earlier_error:
             return reported
         return None if self._cell is None else self._cell.error_before_exec or self._cell.error_in_exec
 
-    def _monitor_exit(self) -> None:
-        self._monitoring = True
-        if (monitoring := getattr(sys, "monitoring", None)) is None:
-            return
-        if free := [tool for tool in _UNRESERVED_TOOL_IDS if monitoring.get_tool(tool) is None]:
-            monitoring.use_tool_id(tool := free[0], "synod")
-            monitoring.register_callback(tool, monitoring.events.PY_UNWIND, self._on_unwind)
-            monitoring.set_events(tool, monitoring.events.PY_UNWIND)
-            atexit.register(monitoring.set_events, tool, 0)  # the callback needs this module's globals
-
-    def _on_unwind(self, _code: CodeType, _offset: int, error: BaseException) -> None:
-        if isinstance(error, SystemExit) and sys._getframe(1).f_back is None:  # noqa: SIM102 - the common case first
-            if threading.get_ident() == threading.main_thread().ident:
-                self._exit = error
+    @property
+    def has_unknown_status(self) -> bool:
+        """True if a script is ending by a `SystemExit` whose status this version of Python does not show."""
+        is_interactive = self._shell is not None or self._hooked
+        return self._exit.is_unknown and not is_interactive and self.error() is None
 
     def _after_cell(self, result: Any) -> None:
         if result is None or _EMPTY_OR_EXIT.fullmatch(result.info.raw_cell.strip()):
