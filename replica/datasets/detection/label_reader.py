@@ -43,9 +43,14 @@ GONE: Final = "corrections whose row is gone, or cannot be told from another, ar
 CHANGED: Final = "corrections of cells that have changed since the check are not applied: {}"
 DONE: Final = "corrections that the table already has: {}"
 FOREIGN: Final = (
-    "corrections of rows that have little in common with the table's row of that number are not applied: {}"
+    "corrections of rows that have little in common with the table's row of that number are not applied: {}. If they "
+    "are meant, give them as single cells, with the columns row, column, wrong and right"
 )
 CONTRADICTED: Final = "right values beside the answer 'no' are not applied: {}"
+RESTORED: Final = (
+    "suggestions that a spreadsheet seems to have rewritten are taken as the check wrote them: {}. If you have edited "
+    "one yourself, put its line in a file of another name, and pass reformat=True (--reformat)"
+)
 REPEATED: Final = "corrections that a later line replaces are not applied: {}"
 
 _Label = tuple[int, int, bool, str | None]
@@ -250,11 +255,10 @@ class LabelReader:
     def _read_row(self, cells: Mapping[int, _Cell], shown: Mapping[int, str], *, was_saved: bool) -> Iterator[_Label]:
         rights = {}
         for k, cell in cells.items():
-            proposed = self._unedited_proposal(cell, shown[k])
-            if proposed is not None and shown[k] not in spellings(cell.value):
-                rights[k] = proposed
+            if shown[k] in spellings(cell.value):
+                rights[k] = cell.value
             else:
-                rights[k] = cell.value if shown[k] in spellings(cell.value) else unescaped(shown[k])
+                rights[k] = self._unedited_proposal(cell, shown[k]) or unescaped(shown[k])
         is_foreign = self._check_row(cells, rights)
         for k, cell in cells.items():
             right = rights[k]
@@ -349,7 +353,11 @@ class LabelReader:
         proposed = self._proposal(cell)
         if not proposed or shown in spellings(proposed):
             return proposed or None
-        return proposed if self._is_rewrite(proposed, shown) else None
+        if not self._is_rewrite(proposed, shown):
+            return None
+        # Nothing tells a spreadsheet's copy from the same edit by the user, such as 1,234 that became 1.234.
+        self._omissions.add(RESTORED, cell.number, cell.column, proposed)
+        return proposed
 
     def _is_rewrite(self, value: str, shown: str) -> bool:
         return is_rewrite(value, shown) or (self._is_workbook and is_bare_number_of(value, shown))

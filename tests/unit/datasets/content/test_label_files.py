@@ -243,6 +243,16 @@ def test_findings_of_another_version_are_refused_until_their_rows_may_be_followe
     assert cli.latest() == PEOPLE[1:]
 
 
+def test_a_suggestion_that_may_have_been_edited_is_not_restored_silently(cli):
+    cli.publish(with_cell(PEOPLE, 40, 3, "02143"))
+    cli("check people@1.0.0 --findings findings.csv")
+    assert "as the check wrote them" not in cli("repair people@1.0.0 --accept findings.csv --dry-run")
+    write("findings.csv", [[cell.replace("02134", "2134") for cell in line] for line in read("findings.csv")])
+    said = cli("repair people@1.0.0 --accept findings.csv")
+    assert re.search(r"as the check wrote them.*row 41 of 'zip' \('02134'\)", said)
+    assert cli.latest() == PEOPLE
+
+
 def test_without_a_companion_a_rewritten_suggestion_is_left_out(cli):
     cli.publish(with_cell(PEOPLE, 40, 3, "0213x"))
     write("findings.csv", [["row", "column", "value", "suggestion"], [41, "zip", "0213x", "2134"]])
