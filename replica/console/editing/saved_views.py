@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Final
 from urllib.parse import parse_qsl
 
-import msgspec
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
@@ -15,11 +14,9 @@ from replica.console.web.forms import local_path, read_form, referring_path
 from replica.metadata import AlreadyExists, AsyncMetadata, InvalidValue
 from replica.metadata.properties import validate_name
 from replica.metadata.storage.codec import encode
+from replica.metadata.storage.saved_views import VIEWS_MAX, SavedView, decode_view
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.text.output import natural_key
-
-VIEWS_MAX: Final = 100
-"""Every table of runs lists them all."""
 
 URL_CHARACTERS_MAX: Final = 6000
 """nginx refuses a request line of more than 8 KiB."""
@@ -27,17 +24,10 @@ URL_CHARACTERS_MAX: Final = 6000
 PAGES: Final = ("/runs", "/compare")
 
 
-class SavedView(msgspec.Struct, frozen=True):
-    """A name, and a URL without the console's base path."""
-
-    name: str
-    url: str
-
-
 async def list_views(metadata: AsyncMetadata) -> list[SavedView]:
     """Return the views by name, as of the newest revision that the connection has seen."""
     (items,) = await metadata.fetch_behind([metadata.keys.views], metadata.backend.db.newest_revision)
-    views = [msgspec.msgpack.decode(item.value, type=SavedView) for item in items]
+    views = [decode_view(item.value) for item in items]
     return [
         SavedView(each.name, local_path(each.url)) for each in sorted(views, key=lambda each: natural_key(each.name))
     ]

@@ -36,6 +36,7 @@ from replica.metadata.backup.owners import (
     read_pinned_owners,
 )
 from replica.metadata.backup.repository import CatalogEntry, Repository, SavedFile, Snapshot
+from replica.metadata.backup.saved_views import read_views
 from replica.metadata.backup.scrubbing import SCRUB_BYTES, Scrub, ScrubReport
 from replica.metadata.backup.trace_files import TraceFileSaver
 from replica.metadata.batching import map_concurrently
@@ -139,6 +140,7 @@ class SnapshotWriter:
                 report.external += batch.external
             protection = await metadata.backend.protection.is_enabled(revision)
             rules = (await metadata.protection(at=revision)).rules
+            views = await read_views(metadata.backend.db, revision)
             exported.seek(0)
             origin = msgspec.json.decode(exported.readline())["origin"]  # in the export's header
             exported.seek(0)
@@ -156,6 +158,7 @@ class SnapshotWriter:
             problems=report.problems,
             protects_versions=protection or msgspec.UNSET,
             protected=rules or msgspec.UNSET,
+            views=views or msgspec.UNSET,
         )
         report.snapshot = await asyncio.to_thread(repository.add_snapshot, snapshot)
         digests = {file.digest for entry in entries for file in entry.files}

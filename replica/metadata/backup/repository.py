@@ -37,6 +37,7 @@ from replica.metadata.model import ProtectionRule
 from replica.metadata.storage.addresses import root_uri
 from replica.metadata.storage.file_paths import to_location
 from replica.metadata.storage.file_storage import StoredDirectory
+from replica.metadata.storage.saved_views import SavedView
 
 T = TypeVar("T")
 
@@ -100,6 +101,8 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     """Written only if True. A restore reports this setting, and leaves the target's as it is."""
     protected: tuple[ProtectionRule, ...] | msgspec.UnsetType = msgspec.UNSET
     """Likewise, the protected aliases and stages."""
+    views: list[SavedView] | msgspec.UnsetType = msgspec.UNSET
+    """The console's saved views, if it has any."""
 
 
 class _Format(msgspec.Struct):

@@ -20,6 +20,7 @@ from replica.metadata.backup.hidden_media import HiddenMediaRestorer
 from replica.metadata.backup.placement import FilePlacement
 from replica.metadata.backup.repository import BackupError, CatalogEntry, Repository, Snapshot, copy_file, has_content
 from replica.metadata.backup.revival import Reviver
+from replica.metadata.backup.saved_views import restore_views
 from replica.metadata.batching import batched, map_concurrently
 from replica.metadata.identifiers import is_external_run_id
 from replica.metadata.model import AnyObject, now_ms
@@ -116,6 +117,8 @@ class SnapshotRestorer:
             await importer.apply(traces, relocate=placement.relocate, revive=reviver.revive_versions)
             if not dry_run:
                 await hidden.write()
+            if snapshot.views and not any(selection):
+                await restore_views(metadata.backend.db, snapshot.views, importer.planner.plan, report.imported)
             if snapshot.protects_versions is True and not await metadata.freeze_versions(None):
                 placement.conflicts.append(
                     "versions are protected in the source, but not here; "

@@ -1,0 +1,52 @@
+"""A backup has the console's saved views, and a restore points them at the restored objects."""
+
+from functools import partial
+
+import msgspec
+
+from .test_restore import call
+
+
+def save(md, name, url):
+    async def put(inner, txn):
+        txn.put(inner.keys.view(name), msgspec.msgpack.encode({"name": name, "url": url}))
+
+    call(md, lambda inner: inner.backend.db.transact("save view", partial(put, inner)))
+
+
+def views(md):
+    async def read(inner):
+        return await inner.backend.db.read_prefix(inner.keys.views, await inner.revision())
+
+    return {each["name"]: each["url"] for each in (msgspec.msgpack.decode(item.value) for item in call(md, read))}
+
+
+def fill(md, *names):
+    md.define_type("Train", kind="execution")
+    md.define_type("Study", kind="context")
+    return [(md.put_execution("Train", name=name).id, md.put_context("Study", name=name).id) for name in names]
+
+
+def test_views_are_restored_with_the_ids_that_their_objects_get(md, team, tmp_path):
+    (first, study), (second, _) = fill(md, "a", "b")
+    fill(team, "earlier")
+    save(md, "both", f"/compare?runs={first}%2C{second}")
+    save(md, "study", f"/runs?experiment={study}&order=name&at=7")
+    save(md, "by id", f"/runs?filter=id+%3D+{first}")
+    save(md, "gone", f"/compare?runs={second + 1}")
+    save(md, "taken", "/runs?order=name")
+    save(team, "taken", "/runs")
+    md.backup(tmp_path / "backup")
+    assert team.restore(tmp_path / "backup", dry_run=True).imported.added["saved views"] == 3
+    assert not team.restore(tmp_path / "backup", runs=["a"]).imported.added["saved views"]
+    assert views(team) == {"taken": "/runs"}
+    report = team.restore(tmp_path / "backup").imported
+    first, second, study = (team.lookup(name).id for name in ("Train:a", "Train:b", "Study:a"))
+    assert views(team) == {
+        "both": f"/compare?runs={first}%2C{second}",
+        "study": f"/runs?experiment={study}&order=name",
+        "by id": f"/runs?filter=id+%3D+{first}",
+        "taken": "/runs",
+    }
+    assert [conflict.split("'")[1] for conflict in report.conflicts] == ["gone", "taken"]
+    assert team.restore(tmp_path / "backup").imported.there["saved views"] == 3
