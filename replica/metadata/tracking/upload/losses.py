@@ -1,4 +1,4 @@
-"""What a spool cannot bring back to a restored store: trimmed segments, and files or inputs that are gone."""
+"""What a spool cannot bring to the store: what a restore has lost, and the records of a process that was fenced."""
 
 from __future__ import annotations
 
@@ -10,11 +10,24 @@ from replica.metadata.attempts.rollback import existed_at, shares_ids
 from replica.metadata.backend import Backend
 from replica.metadata.errors import NotFound
 from replica.metadata.lifecycle.records import Header
+from replica.metadata.model import RESERVED
 from replica.metadata.tracking.artifacts.files import is_stored
-from replica.metadata.tracking.spooling.records import Input, LoggedFile
+from replica.metadata.tracking.spooling.records import Input, LoggedFile, Record, Tags
 
 GAP_TAG: Final = "synod.restore_gap"
 """Marks a run that may lack records which it logged between a backup and its restore."""
+
+
+def describe_dropped(record: Record) -> list[str]:
+    """Name what the user has logged in a record, if a run's earlier attempt has no place for it."""
+    match record:
+        case Tags(values):
+            return [f"the tag {name!r}" for name in values if not name.startswith(RESERVED)]
+        case Input(ref):
+            return [f"the input {ref!r}"]
+        case LoggedFile() if not record.registered:
+            return [f"{record.name} (its files are at {record.uri})" if record.uri else record.name]
+    return []
 
 
 def predates_restore(record: LoggedFile, header: Header) -> bool:

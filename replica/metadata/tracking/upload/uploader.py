@@ -23,6 +23,7 @@ from replica.client.transport.interface import is_starting
 from replica.kv.operations import Simple
 from replica.metadata.attempts.creation import built_in_types, create_run, prepare_run, record_spool
 from replica.metadata.attempts.forks import without_required_source
+from replica.metadata.attempts.history import encode_params
 from replica.metadata.attempts.late_attempts import merge_late_attempts
 from replica.metadata.attempts.later_values import move_notes
 from replica.metadata.attempts.media import (
@@ -94,7 +95,13 @@ from replica.metadata.tracking.spooling.records import (
 from replica.metadata.tracking.spooling.spool import Batch, Log
 from replica.metadata.tracking.upload.backfill import Backfill, plan_backfill
 from replica.metadata.tracking.upload.late_models import OutputRegistrar, RunOutputs, attempt_keys
-from replica.metadata.tracking.upload.losses import predates_restore, report_gap, require_files, require_input
+from replica.metadata.tracking.upload.losses import (
+    describe_dropped,
+    predates_restore,
+    report_gap,
+    require_files,
+    require_input,
+)
 from replica.system.platforms import now
 
 R = TypeVar("R")
@@ -325,15 +332,40 @@ class Uploader:
             self.progress_at = now()
 
     async def hide_unsent_points(self, log: Log) -> None:
-        """Keep the points of a process that a resume has fenced, hidden under its attempt. Raises `RunLost`."""
+        """Keep the points and parameters of a process that a resume has fenced, under its attempt.
+
+        Its other records are reported as dropped. Raises `RunLost`.
+        """
         if not await existed_at(self.backend, self.header.id, self.header.created_ms, exact=True):
             return
         await self._reload(log)
+        dropped: list[str] = []
         while (batch := log.read(self._positions[log.writer].cursor)) is not None:
-            if isinstance(batch.records[0], Points):
+            if isinstance(record := batch.records[0], Points):
                 await self._upload_points(log, batch, hidden=True)
-            else:
-                self._positions[log.writer] = self._positions[log.writer]._replace(cursor=_cursor_after(batch))
+                continue
+            if isinstance(record, Params):
+                await self._archive_params(record)
+            dropped += describe_dropped(record)
+            self._positions[log.writer] = self._positions[log.writer]._replace(cursor=_cursor_after(batch))
+        if dropped:
+            self._report(
+                f"run {self.header.id} no longer belongs to this process, so these are not recorded: "
+                + ", ".join(dict.fromkeys(dropped))
+            )
+
+    async def _archive_params(self, record: Params) -> None:
+        """Add parameters to those of the attempt. It needs no cursor, because a repetition changes nothing."""
+        db, run, (attempt, _) = self.backend.db, self.header.id, self._attempt
+        batches = encode_params(attempt, record.values, await db.revision())
+
+        async def build(txn: TransactionBuilder) -> None:
+            await txn.require_object(db.keys, run)
+            for key, value in batches.items():
+                txn.put(db.keys.archive(run, key), value)
+
+        await db.transact("log parameters", build)
+        self.note_answer()
 
     async def run_file_work(self, work: Callable[[FileRegistrar], Coroutine[Any, Any, None]], timeout_s: float) -> None:
         """Upload files through an uploader of their own, whose progress does not hide a stall of this one."""

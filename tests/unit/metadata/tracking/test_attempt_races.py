@@ -99,6 +99,20 @@ def test_a_fenced_process_leaves_its_unsent_points_under_its_attempt(job, key):
     assert by_attempt(job.md, job.run) == [[(step, 1) for step in range(4)], [(1, 2)]]
 
 
+def test_a_fenced_process_leaves_its_parameters_too_and_names_what_it_drops(job, caplog):
+    first = job.start()
+    first.log_params({"early": 1})
+    first.flush()
+    job.start(key=None, resume=first.id).finish()
+    first.log_params({"late": 2})
+    first.set_tags({"verdict": "good"})
+    first.log_input("data@1.0.0")
+    with pytest.raises(RunLost):
+        first.finish()
+    assert [each.params for each in job.md.attempts(job.run)] == [{"early": 1, "late": 2}, {"early": 1}]
+    assert "not recorded: the tag 'verdict', the input 'data@1.0.0'" in caplog.text
+
+
 def test_a_fenced_rank_does_too(job):
     job.start(rank=0, attempt="a")
     rank = job.start(rank=1, attempt="a")
