@@ -27,6 +27,7 @@ from replica.metadata.objects.file_registry import Content
 from replica.metadata.storage.file_paths import parse_path
 from replica.metadata.storage.keys import EdgeCode, trailing_id, type_prefix
 from replica.metadata.storage.transaction import TransactionBuilder
+from replica.metadata.traces.replacements import is_uploaded_spans, note_replacement
 from replica.metadata.uploads.file_locks import FileLock, UploadTarget
 from replica.metadata.uploads.files import require_write_access, unregister_model_files
 from replica.metadata.uploads.manifests import check_deletion, follow_deletion, model_type_number
@@ -151,6 +152,7 @@ class Upload:
 
     async def _replace(self, write: Callable[[str], Content | None], wait_s: float | None) -> None:
         try:
+            replaces_spans = is_uploaded_spans(self._stored) and await asyncio.to_thread(self._root.stat, self._stored)
             async with self._lock.renewed():
                 content = await asyncio.to_thread(write, self._stored)
             is_unread = await self._lock.release(content, is_stored=True)
@@ -159,6 +161,8 @@ class Upload:
                 if await self._lock.release(None, is_stored=False):
                     await self._digests.run(self._record_digest(), self._stored, wait_s)
             raise
+        if replaces_spans:
+            await note_replacement(self._store.traces, self._stored)
         if is_unread:
             await self._digests.run(self._record_digest(), self._stored, wait_s)
         for path in self._copies:

@@ -133,8 +133,12 @@ class TraceFiles:
 
     def read_uploaded_spans(self, record: TraceRecord) -> list[Span] | None:
         """Return the spans that a client has uploaded as a file, or None if there is no such file."""
+        return self.read_spans_at(f"{self.upload_directory(record)}/{UPLOADED_SPANS}")
+
+    def read_spans_at(self, path: str) -> list[Span] | None:
+        """Like `read_uploaded_spans`, given the file's path."""
         try:
-            content = self.read(f"{self.upload_directory(record)}/{UPLOADED_SPANS}")
+            content = self.read(path)
             return msgspec.json.decode(content, type=_UploadedSpans).spans
         except NoData:
             return None

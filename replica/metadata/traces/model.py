@@ -150,6 +150,8 @@ class TraceRecord(msgspec.Struct, omit_defaults=True):
     """Whether a span without a parent has arrived, and one that counts tokens or costs."""
     external_root: str = ""
     """Where files of it were written, if that was not the cluster's recorded root. Release 0.5.0 drops it."""
+    replacements: int = 0
+    """How often a client has overwritten its uploaded spans, which tells a search index to read them again."""
 
 
 def parse_json(text: Any) -> Any:

@@ -178,6 +178,7 @@ class TraceStore:
             before.batches if before else [],
             has_root=any(not span.parent_span_id for span in spans),
             has_usage=TOKEN_USAGE in trace.info.metadata or COST in trace.info.metadata,
+            replacements=before.replacements if before else 0,
         )
         if trace.files:
             await asyncio.to_thread(self.files.write_uploads, record, trace.files)

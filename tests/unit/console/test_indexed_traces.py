@@ -1,6 +1,8 @@
 """Searches and charts of traces in the derived index: what they answer after changes, and what they read."""
 
 import asyncio
+import base64
+import json
 import random
 import re
 import sys
@@ -139,6 +141,20 @@ async def test_an_uploaded_file_of_spans_is_seen_at_once_and_read_once(site, mon
     reads = count_file_reads(monkeypatch)
     assert await site.other.search("span.name = 'span1'") == [ONE, TWO]
     assert (await site.other.search("span.name = 'outdated'"), len(reads)) == ([TWO], 1)
+
+
+async def test_a_replaced_file_of_spans_is_indexed_again(site):
+    await site.other.export(span(TWO))
+    content = (await site.http.get(V3 + "get-trace-artifact", params={"request_id": TWO})).content
+    for trace in (ONE, trace_id(3)):
+        directory = (await site.other.start(trace))["tags"]["mlflow.artifactLocation"].removeprefix("mlflow-artifacts:")
+        spans = json.loads(content)["spans"]
+        if trace == ONE:  # the spans of the other file do not say which trace they belong to
+            spans[0]["trace_id"] = base64.b64encode(bytes.fromhex(ONE.removeprefix("tr-"))).decode()
+        for name in ("old", f"new-{trace}"):
+            await site.near.http.put(f"{FILES}{directory}/traces.json", json={"spans": [spans[0] | {"name": name}]})
+            assert await site.other.search(f"span.name = '{name}'") == [trace]
+        assert await site.other.search("span.name = 'old'") == []
 
 
 async def test_a_first_search_of_spans_stops_reading_when_its_page_is_full(site, monkeypatch):

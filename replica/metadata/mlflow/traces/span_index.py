@@ -2,6 +2,7 @@
 
 A span file never changes, so a trace's rows stay valid while its record names the same files, and a further file adds
 to them. An uploaded ``traces.json`` changes no record: each search looks for those that incomplete traces still await.
+Only an upload that overwrites one changes the record.
 """
 
 from __future__ import annotations
@@ -166,7 +167,8 @@ class SpanIndex:
 def _encode_source(record: TraceRecord) -> str:
     metadata = {key: value for key, value in record.info.metadata.items() if key == SIZE_STATS}
     info = TraceInfo(trace_id=record.info.trace_id, time_ms=record.info.time_ms, metadata=metadata)
-    return msgspec.json.encode(TraceRecord(record.experiment, record.store, info, record.batches)).decode()
+    source = TraceRecord(record.experiment, record.store, info, record.batches, replacements=record.replacements)
+    return msgspec.json.encode(source).decode()
 
 
 def _write_sources(connection: sqlite3.Connection, entries: Sequence[Entry], records: Sequence[str]) -> None:
