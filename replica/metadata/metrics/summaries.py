@@ -133,7 +133,10 @@ def _join(before: WriterSummary, new: WriterSummary) -> WriterSummary:
     merged = merge_summaries(before, new)
     if before.latest is None and new.latest is None:
         return merged
-    latest = max(latest_point(before), latest_point(new), key=point_order)
+    earlier, later = latest_point(before), latest_point(new)
+    # Among native points of one step and time the last wins, as it does when `add_points` gets them together.
+    is_repeated = new.latest is None and (earlier.step, earlier.time_ms) == (later.step, later.time_ms)
+    latest = later if is_repeated else max(earlier, later, key=point_order)
     return msgspec.structs.replace(merged, latest=latest, time_max_ms=max(before.time_max_ms, new.time_max_ms))
 
 
