@@ -40,6 +40,7 @@ from replica.metadata.objects.input_records import (
     run_key,
 )
 from replica.metadata.query.candidates import EDGE_BATCH
+from replica.metadata.query.copies import is_copy_of, read_same_files
 from replica.metadata.query.lineage import NODES_MAX, LineageWalker
 from replica.metadata.query.untraced import describe_orphans, describe_unversioned_uses
 from replica.metadata.results import Lineage
@@ -107,7 +108,7 @@ class ImpactReader:
         It follows a run to its children and its parent, to the versions that were published inside it, and through
         the records that a deleted run has left. Using only its annotations or splits counts too, unless they were used
         with another version of the data. So does a data set that MLflow's client logged under the version's name, such
-        as ``iris@1.0.0``, and the logged model from which it was registered.
+        as ``iris@1.0.0``, and the logged model from which it was registered. MLflow's copies of a model version use it.
 
         Raises:
             InvalidValue: it is not an artifact.
@@ -219,13 +220,18 @@ class ImpactReader:
             references = [each for each in types if each.name == DATASET_REFERENCE_TYPE]
             return sorted(await reader.ids_by_name(references, [_name(artifact)], revision))
         # This is the root. The logged model of a later version is in the graph already, as an output of the same run.
+        others = await read_same_files(self._backend, artifact, revision)
+        copies = [each.id for each in others if is_copy_of(each, artifact)]
         if DETAILS_PROPERTY not in artifact.custom:
-            return []
-        sources = await reader.neighbours(artifact, EdgeCode.DEPENDENCIES, revision, Artifact)
-        logged = [each for each in sources if each.type == LOGGED_MODEL_TYPE]
+            return copies
+        # MLflow's client records the evaluation of a copy on the logged model of its original.
+        logged: list[Artifact] = []
+        for version in (artifact, *(each for each in others if is_copy_of(artifact, each))):
+            sources = await reader.neighbours(version, EdgeCode.DEPENDENCIES, revision, Artifact)
+            logged += [each for each in sources if each.type == LOGGED_MODEL_TYPE]
         consumers = await reader.neighbour_ids([each.id for each in logged], EdgeCode.CONSUMERS, revision)
         recorded = [edge.target for each in logged for edge in await self._read_recorded_uses(each, types, revision)]
-        return [run for runs in consumers.values() for run in runs] + recorded
+        return [run for runs in consumers.values() for run in runs] + recorded + copies
 
     async def _read_sources(self, revision: int, identity: int) -> list[Artifact]:
         """Return an object's inputs or dependencies, and the parts of the packages among them."""

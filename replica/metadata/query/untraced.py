@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
+from replica.metadata.assets.references import LATEST
 from replica.metadata.backend import Backend
 from replica.metadata.model import (
     DATASET_REFERENCE_TYPE,
@@ -22,12 +23,14 @@ from replica.text.asset_names import split_name
 async def describe_unversioned_uses(
     backend: Backend, types: Sequence[TypeDef], version: Artifact, revision: int
 ) -> list[str]:
-    """Describe the data sets that MLflow's client logged under the name of the version's asset."""
+    """Describe the data sets that MLflow's client logged under the name of the version's asset, or of an alias."""
     references = [each for each in types if each.name == DATASET_REFERENCE_TYPE]
     if not references or not is_data_version(version) or not version.name:
         return []
     asset = split_name(version.name).asset
-    if not await backend.reader.ids_by_name(references, [asset, f"{asset}@latest"], revision):
+    words = await backend.aliases.aliases_of(version.asset, asset, revision)
+    names = [asset, *(f"{asset}@{word}" for word in (LATEST, *words))]
+    if not await backend.reader.ids_by_name(references, names, revision):
         return []
     return [f"runs of MLflow's client logged the data set {asset} without saying which version"]
 

@@ -4,6 +4,7 @@ import pytest
 
 import synod
 from replica.datasets.repair import repair
+from replica.metadata.mlflow import MlflowStore
 
 
 @pytest.fixture
@@ -75,6 +76,31 @@ def test_the_evaluation_of_a_logged_model_is_a_use_of_its_version(md, train):
     train("evaluation", logged)
     found = md.impact(version)
     assert [each.name for each in (*found.runs, *found.models)] == ["evaluation", "evaluation@1"]
+
+
+def test_a_copy_of_a_version_is_a_use_of_it_and_shares_its_evaluations(md, train, tmp_path):
+    async def register(store):
+        mlflow = MlflowStore(md._inner(store), f"{tmp_path.as_uri()}/")
+        model_id = (await mlflow.logged_models.create("0", name="model")).info.model_id
+        for name in ("net", "live"):
+            await mlflow.registry.models.create(name)
+        await mlflow.registry.versions.create("net", f"models:/{model_id}", model_id=model_id)
+        await mlflow.registry.versions.create("live", "models:/net/1")
+
+    md.store.call(register)
+    train("evaluation", *md.find("synod.logged_model"))
+    train("serving", "live@1")
+    found = md.impact("net@1")
+    assert {each.name for each in found.runs} == {"evaluation", "serving"}
+    assert "live@1" in {each.name for each in found.models}
+    assert {each.name for each in md.impact("live@1").runs} == {"evaluation", "serving"}
+
+
+def test_a_data_set_of_mlflow_with_the_name_of_an_alias_is_reported(md, train):
+    md.alias("d@stable", version := md.publish(md.draft("dataset", "d")))
+    md.store.call(lambda store: md._inner(store).backend.types.define_built_in("synod.dataset_reference"))
+    train("net", md.put_artifact("synod.dataset_reference", name="d@stable"))
+    assert "without saying which version" in md.impact(version).unfollowed[0]
 
 
 def test_a_model_uri_of_mlflow_gets_a_hint(md):
