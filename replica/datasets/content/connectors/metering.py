@@ -17,6 +17,9 @@ from replica.datasets.content.tables.formats import Meter
 
 BATCH_ROWS: Final = 8192
 
+PREFIXED_BATCH_BYTES: Final = 64 << 20
+"""The most that one column of a batch decodes to before it is reported, if its values share their prefixes."""
+
 _FRAME: Final = re.compile(rb"\0\0(?:\x28\xb5\x2f\xfd|\x04\x22\x4d\x18|[\x50-\x5f]\x2a\x4d\x18)")
 """In an Arrow file, a Zstandard, LZ4 or skippable frame follows its decompressed length, a little-endian int64."""
 
@@ -36,18 +39,30 @@ def parquet_batches(stream: IO[bytes], columns: list[str], meter: Meter) -> Iter
     for number in range(metadata.num_row_groups):
         group = metadata.row_group(number)
         chunks = {index: group.column(index) for index in wanted}
-        values = 0
+        values, batch_rows = 0, BATCH_ROWS
+        prefixed = {index for index, chunk in chunks.items() if "DELTA_BYTE_ARRAY" in chunk.encodings}
         for index, chunk in chunks.items():
             for size, count in page_sizes(stream, chunk):
                 meter(size)
                 values += count * max(leaves[index].length, 8)
+                if index in prefixed:  # each value may be as long as its whole page
+                    row_bytes = size * max(chunk.num_values // max(group.num_rows, 1), 1)
+                    batch_rows = max(min(batch_rows, PREFIXED_BATCH_BYTES // row_bytes), 1)
         encoded = [index for index, each in chunks.items() if _has_text_dictionary(each)]
         file = pq.ParquetFile(stream, metadata=metadata, read_dictionary=encoded, pre_buffer=False)
-        batches = file.iter_batches(BATCH_ROWS, [number], columns)
-        for start in range(0, group.num_rows, BATCH_ROWS):
-            meter(values * min(BATCH_ROWS, group.num_rows - start) // group.num_rows)
+        batches = file.iter_batches(batch_rows, [number], columns)
+        if prefixed:
+            batches = _report_decoded(batches, meter)
+        for start in range(0, group.num_rows, batch_rows):
+            meter(values * min(batch_rows, group.num_rows - start) // group.num_rows)
             yield from metered_batches(islice(batches, 1), meter)
         yield from metered_batches(batches, meter)
+
+
+def _report_decoded(batches: Iterable[Any], meter: Meter) -> Iterator[Any]:
+    for batch in batches:
+        meter(batch.nbytes)
+        yield batch
 
 
 def _has_text_dictionary(chunk: Any) -> bool:

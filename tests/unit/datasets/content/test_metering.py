@@ -7,6 +7,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
+from replica.datasets.content.connectors import metering
 from replica.datasets.content.connectors.metering import decompressed_size, parquet_batches
 from replica.datasets.content.connectors.parquet_pages import page_sizes
 
@@ -82,3 +83,14 @@ def test_damaged_page_headers_are_read_or_rejected():
             continue
         finally:
             assert min(sizes, default=0) >= 0
+
+
+def test_values_that_share_their_prefixes_are_reported_and_decoded_in_small_batches(monkeypatch):
+    monkeypatch.setattr(metering, "PREFIXED_BATCH_BYTES", 100_000)
+    table = pa.table({"t": ["x" * 10_000] * 200})
+    pq.write_table(table, file := io.BytesIO(), use_dictionary=False, column_encoding="DELTA_BYTE_ARRAY")
+    sizes = []
+    batches = list(parquet_batches(file, ["t"], sizes.append))
+    assert pa.Table.from_batches(batches) == table
+    assert sum(sizes) >= 2_000_000
+    assert max(batch.nbytes for batch in batches) <= 100_000
