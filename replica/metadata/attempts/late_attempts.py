@@ -6,21 +6,26 @@ continues after the last one, so its default steps move when an earlier attempt 
 
 from __future__ import annotations
 
+import logging
 import math
 from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from itertools import filterfalse
+from typing import Final
 
 from msgspec.structs import replace
 
+from replica.metadata.attempts.cut_off import find_owner
 from replica.metadata.attempts.history import HistoryEdit, RunHistory, edit_history, sort_entries
 from replica.metadata.attempts.media import DEFAULT_STEP_PROPERTY, attempt_of, hide_media, move_media, read_media
 from replica.metadata.attempts.records import SUPERSEDED, StoredAttempt, cut_steps
 from replica.metadata.backend import Backend
 from replica.metadata.metrics.archive import Entry, PointArchive
 from replica.metadata.metrics.names import is_system_metric
-from replica.metadata.model import Artifact
-from replica.metadata.storage.keys import ArchiveSection
+from replica.metadata.model import PURGED, Artifact
+from replica.metadata.storage.keys import ArchiveSection, EdgeCode
+
+_logger: Final = logging.getLogger("synod.tracking")
 
 
 def place_first_steps(
@@ -129,7 +134,32 @@ class _MergePlanner:
         edit.write(dict.fromkeys(history.section(ArchiveSection.LATE)))
         # Media are objects, which no journal covers. They change first, so that a repetition finds what is left.
         await self._merge_media(media, placed, merge)
+        await self._warn_of_versions(placed)
         return edit
+
+    async def _warn_of_versions(self, placed: Sequence[StoredAttempt]) -> None:
+        """Name the versions of the attempts whose default steps move. A version does not say if its step was one."""
+        history = self._history
+        shifts = {
+            new.id: (new.first_step or 0) - old.first_step
+            for old, new in zip(history.attempts, placed, strict=True)
+            if old.first_step is not None and old.first_step != new.first_step
+        }
+        if not shifts:
+            return
+        names = defaultdict(list)
+        for output in await self._backend.reader.neighbours(history.run, EdgeCode.OUTPUTS, history.revision, Artifact):
+            if output.step is not None and output.state != PURGED:
+                names[find_owner(output, history.attempts).id].append(output.name or output.label)
+        with_defaults = {entry.attempt for name in self._defaults.names for entry in self._defaults.entries(name)}
+        for attempt in sorted(shifts.keys() & names.keys() & with_defaults):
+            _logger.warning(
+                "run %s: the default steps of an attempt that was synced earlier have moved by %s, but the steps of %s "
+                "have not. To avoid this, sync the spools of a run together, or log with step=",
+                history.run.id,
+                shifts[attempt],
+                ", ".join(names[attempt]),
+            )
 
     async def _read_metric(self, name: str) -> tuple[list[Entry], list[Entry], list[bool]]:
         """Return the stored and the late points, and for each of them whether it has a default step."""
