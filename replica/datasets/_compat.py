@@ -11,7 +11,6 @@ MOVED = {
     "replica.datasets.content.console_client": "replica.datasets.content.storage.console_client",
     "replica.datasets.content.console_files": "replica.datasets.content.storage.console_files",
     "replica.datasets.content.fileset": "replica.datasets.content.reading.fileset",
-    "replica.datasets.content.filters": "replica.datasets.content.tables.filters",
     "replica.datasets.content.labelled_files": "replica.datasets.content.layouts.labelled_files",
     "replica.datasets.content.prefetcher": "replica.datasets.content.reading.prefetcher",
     "replica.datasets.content.sources": "replica.datasets.content.storage.sources",

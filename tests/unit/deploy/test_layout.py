@@ -202,3 +202,17 @@ def test_a_topology_that_cannot_be_used_names_the_field(tmp_path: Path, text: st
 @pytest.mark.parametrize(("module", "name"), [("described", "ClusterError"), ("running", "ReplicaStatus")])
 def test_names_in_pickles_of_earlier_releases_resolve(module: str, name: str) -> None:
     assert pickle.loads(f"cdeploy.{module}\n{name}\n.".encode()) is getattr(deploy.cluster, name)
+
+
+@pytest.mark.parametrize(
+    ("module", "name"),
+    [
+        ("directory", "ClusterDirectory"),
+        ("supervisor", "Supervisor"),
+        ("network", "ClusterNetwork"),
+        ("reconfiguration", "Reconfigurer"),
+        ("etcd_reconfiguration", "EtcdReconfigurer"),
+    ],
+)
+def test_the_parts_in_an_old_pickle_of_a_cluster_resolve(module: str, name: str) -> None:
+    assert pickle.loads(f"cdeploy.{module}\n{name}\n.".encode()) is getattr(deploy.cluster, name)
