@@ -11,7 +11,7 @@ import click
 from deploy.administration import admin
 from deploy.administration.members import LEADER_TIMEOUT_S
 from deploy.commands.options import ClusterTarget, cli_errors, json_option, target_options
-from replica.cli.arguments import Duration
+from replica.cli.arguments import timeout_option
 from replica.text.output import json_text, printable
 from replica.wire.v1 import admin_pb2
 
@@ -24,14 +24,7 @@ POLL_S: Final = 0.05
 
 @click.command()
 @target_options
-@click.option(
-    "--timeout",
-    "timeout_s",
-    type=Duration(),
-    default=TIMEOUT_S,
-    show_default=True,
-    help="Time to wait; 0 means the default.",
-)
+@timeout_option(TIMEOUT_S, "Time to wait; 0 or less means the default.", allow_zero=True)
 @json_option
 @cli_errors()
 def verify(target: ClusterTarget, *, timeout_s: float, as_json: bool) -> None:
@@ -48,6 +41,8 @@ def verify(target: ClusterTarget, *, timeout_s: float, as_json: bool) -> None:
       4  some replicas differ; the output says which, and from which revision
       5  the replicas that were compared agree, but some were not compared
     """
+    if not timeout_s:
+        click.echo(f"A comparison needs time, so it waits for up to the default of {TIMEOUT_S:g} s.", err=True)
     reply = admin.verify(_coordinator(target), timeout_s=timeout_s or TIMEOUT_S, access=target.credentials())
     missing = [each.replica for each in reply.replicas if not each.digest]
     if as_json:

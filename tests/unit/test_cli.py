@@ -156,7 +156,7 @@ def test_verify_reports_that_no_replica_answers(monkeypatch):
     assert "no replica answers" in result.stderr
 
 
-def test_verify_refuses_a_negative_timeout_and_takes_zero_for_its_default(monkeypatch):
+def test_verify_says_that_it_takes_its_default_for_a_timeout_of_zero_or_less(monkeypatch):
     timeouts = []
 
     def verify(_address, *, timeout_s, access):
@@ -166,8 +166,9 @@ def test_verify_refuses_a_negative_timeout_and_takes_zero_for_its_default(monkey
     monkeypatch.setattr("deploy.commands.verify._coordinator", lambda _target: "")
     monkeypatch.setattr("deploy.commands.verify.admin.verify", verify)
     command = ["verify", "--endpoints", "127.0.0.1:20001", "--timeout"]
-    assert [CliRunner().invoke(main, [*command, value]).exit_code for value in ("-1", "0", "5")] == [2, 0, 0]
-    assert timeouts == [600, 5]
+    results = [CliRunner().invoke(main, [*command, value]) for value in ("-1", "0", "5")]
+    assert [(each.exit_code, "default of 600 s" in each.stderr) for each in results] == [(0, True)] * 2 + [(0, False)]
+    assert timeouts == [600, 600, 5]
 
 
 def test_verify_does_not_report_equal_states_if_a_replica_holds_older_versions():
