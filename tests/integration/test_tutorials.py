@@ -2,6 +2,7 @@
 
 import os
 import re
+import shlex
 import socket
 import subprocess
 import sys
@@ -9,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.docs import DOCS
+from tests.support.docs import DOCS, examples, is_shown
 from tests.support.local_store import lasting_tmp_path  # noqa: F401 - a fixture
 
 
@@ -26,7 +27,7 @@ def run(tmp_path):
 
     def run(*command, status=0):
         done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
-        assert done.returncode == status, done.stderr
+        assert done.returncode == status, done.stdout + done.stderr
         return done.stdout
 
     return run
@@ -34,9 +35,12 @@ def run(tmp_path):
 
 @pytest.mark.heavy
 def test_the_ml_engineer_logs_a_sweep_and_promotes_its_best_checkpoint(run):
-    report = "print(checkpoint.step, synod.download(synod.get_run(best).models()[-1]).read_text())"
-    assert run(sys.executable, "-c", "".join(blocks("ml-engineer.md", "python")) + report).split() == ["2", "2.892"]
-    assert run("synod", "md", "runs", "sweep", "--endpoints", "local:", "--timeout", "60").count("COMPLETE") == 18
+    run(sys.executable, "-c", "".join(blocks("ml-engineer.md", "python")))
+    (listing,) = examples("tutorials/ml-engineer.md")
+    printed = run(*shlex.split(listing.command), "--endpoints", "local:", "--timeout", "60")
+    assert is_shown(printed, listing.output, [r"\b\d{13}\b"]), printed  # apart from the runs' ids
+    assert printed.count("COMPLETE") == 18
+    assert "6 passed" in run(sys.executable, "-m", "doctest", "-v", DOCS / "tutorials/ml-engineer.md")
 
 
 @pytest.mark.heavy
