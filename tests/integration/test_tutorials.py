@@ -63,12 +63,25 @@ def test_the_operator_survives_a_kill_a_replacement_and_a_restore(run):
     assert (output.count("blue"), "config/size\t42" in output) == (2, True)
 
 
+@pytest.mark.heavy
+@pytest.mark.parametrize("heading", ["Compare in virtual time", "Inject a fault"])
+def test_the_researchers_benchmark_begins_with_the_answer(heading, run, tmp_path):
+    (benchmark,) = [each for each in examples("tutorials/researcher.md") if each.heading == heading]
+    answer = benchmark.output.removesuffix("...\n").split()  # words, because the terminal's width decides the lines
+    printed = run("sh", "-c", benchmark.command)
+    assert printed[printed.index("Workload") :].split()[: len(answer)] == answer
+    assert len(list(tmp_path.glob("results/*/report.html"))) == 1
+
+
+@pytest.mark.heavy
+def test_the_researcher_finds_a_planted_bug(run):
+    simulation = examples("tutorials/researcher.md")[-1]
+    printed = run("sh", "-c", f"{simulation.command} 2>&1", status=1)
+    assert is_shown(printed, simulation.output, [r"\d+"]), printed  # what a seed does changes with the simulator
+
+
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_the_researcher_gets_three_reports_and_finds_a_bug(run, tmp_path):
-    *passing, failing = blocks("researcher.md", "sh")
-    output = " ".join(run("sh", "-ec", "".join(passing)).split())
-    assert len(list(tmp_path.glob("results/*/report.html"))) == 3
-    for shown in blocks("researcher.md", "text"):  # the figures change with the protocols' code, but not the leader
-        assert re.match(r".*?: \w+ (leads|is disrupted least)", " ".join(shown.split()))[0] in output
-    run("sh", "-ec", failing, status=1)
+def test_the_researcher_measures_real_processes_and_finds_no_bug_in_raft(run, tmp_path):
+    run("sh", "-ec", "".join(blocks("researcher.md", "sh")))
+    assert (tmp_path / "results/real/report.html").is_file()

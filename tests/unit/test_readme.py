@@ -20,7 +20,5 @@ def test_the_tracked_training(tmp_path, monkeypatch):
 
 
 def test_the_benchmark_is_the_one_that_the_tutorial_tests():
-    command, output = re.search(r"\$ (synod bench run .*?results/regions\n)(.*?)```", README, re.DOTALL).groups()
-    tutorial = (DOCS / "tutorials/researcher.md").read_text()
-    assert f"```sh\n{command}```" in tutorial
-    assert f"```text\n{output}```" in tutorial
+    (benchmark,) = re.findall(r"(\$ synod bench run .*?)```", README, re.DOTALL)
+    assert f"```console\n{benchmark}...\n```" in (DOCS / "tutorials/researcher.md").read_text()

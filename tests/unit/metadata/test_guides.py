@@ -54,6 +54,6 @@ async def test_free_space(guide, four_versions):
 
 
 @pytest.mark.manual("how-to/datasets.md")
-async def test_publish_and_read_a_table(guide):
-    Path("staff.csv").write_text("id,name,age\n1,Ann,31\n2,Bo,58\n")
+async def test_publish_and_read_a_table(guide, tmp_path):
+    (tmp_path / "staff.csv").write_text("id,name,age\n1,Ann,31\n2,Bo,58\n")
     await guide.follow()
