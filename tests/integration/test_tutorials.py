@@ -34,6 +34,7 @@ def run(tmp_path):
 
 
 @pytest.mark.heavy
+@pytest.mark.timeout(600)
 def test_the_ml_engineer_logs_a_sweep_and_promotes_its_best_checkpoint(run):
     run(sys.executable, "-c", "".join(blocks("ml-engineer.md", "python")))
     (listing,) = examples("tutorials/ml-engineer.md")
@@ -65,6 +66,7 @@ def test_the_operator_survives_a_kill_a_replacement_and_a_restore(run):
 
 @pytest.mark.heavy
 @pytest.mark.parametrize("heading", ["Compare in virtual time", "Inject a fault"])
+@pytest.mark.timeout(600)
 def test_the_researchers_benchmark_begins_with_the_answer(heading, run, tmp_path):
     (benchmark,) = [each for each in examples("tutorials/researcher.md") if each.heading == heading]
     answer = benchmark.output.removesuffix("...\n").split()  # words, because the terminal's width decides the lines
@@ -74,6 +76,7 @@ def test_the_researchers_benchmark_begins_with_the_answer(heading, run, tmp_path
 
 
 @pytest.mark.heavy
+@pytest.mark.timeout(600)
 def test_the_researcher_finds_a_planted_bug(run):
     simulation = examples("tutorials/researcher.md")[-1]
     printed = run("sh", "-c", f"{simulation.command} 2>&1", status=1)
