@@ -66,7 +66,13 @@ class WorstFailure(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def is_rough(scenario: Scenario, candidate: Candidate) -> bool:
-    """Return True if the prediction rests only on the protocol's kind, or misses some of the workload's conflicts."""
+    """Return True if the prediction rests only on the protocol's kind, or misses some of the workload's conflicts.
+
+    A mean over the outcomes of an election is rough too. SDPaxos on ``wan5`` takes 107 ms in Ireland with its sequencer
+    there, and 358 ms with it in Japan.
+    """
+    if candidate.leader_varies and len(candidate.regions) > 1:
+        return True
     if candidate.protocol == "epaxos":
         return not scenario.workload.shares.keys() <= SINGLE_KEY_KINDS
     return candidate.protocol not in MODELLED

@@ -10,6 +10,7 @@ from typing import Final
 import msgspec
 
 from bench.model import ModelError
+from bench.model.request_latency import MODELLED
 from bench.results import ratio
 
 from .candidates import Candidate
@@ -115,7 +116,8 @@ def shortlist(ranking: Ranking, count: int) -> list[Entry]:
     """Return the entries to measure: the recommended one, the baseline, and the best of other protocols.
 
     Protocols with the same prediction take the same message paths, so they come after those that differ. Total-order
-    protocols with a rough prediction are added to ``count``, since only a run can rank them.
+    protocols with a rough prediction are added to ``count``, since only a run can rank them. One that has a formula is
+    added only if that promises a gain.
     """
     distinct, repeated = [ranking.recommended], []
     if ranking.baseline is not None and ranking.recommended.candidate.concessions:
@@ -127,7 +129,8 @@ def shortlist(ranking: Ranking, count: int) -> list[Entry]:
             repeated.append(entry)
     ordered = distinct + repeated
     unknown = [entry for entry in ordered[count:] if entry.rough and entry.candidate.spec.capabilities.total_order]
-    return ordered[:count] + unknown
+    promising = [entry for entry in unknown if entry.candidate.protocol not in MODELLED or entry in ranking.unconfirmed]
+    return ordered[:count] + promising
 
 
 def _is_worth_it(entry: Entry, baseline: Entry, gain: MinimumGain) -> bool:
