@@ -11,7 +11,8 @@ from rich.text import Text
 
 from bench.output import literal_text
 from bench.report.formatting import mean_text
-from bench.report.headlines import describe_noise, headline
+from bench.report.headlines import describe_noise, describe_symbols, headline
+from bench.report.target_names import with_display_names
 from bench.report.views import ExperimentView, experiments_of
 from bench.results import ResultSet
 
@@ -23,13 +24,15 @@ def print_headlines(views: Sequence[ExperimentView], console: Console) -> None:
     """Print the sentence of each experiment."""
     for view in views:
         console.print(Text.assemble(literal_text(f"{view.title}: ", "bold"), literal_text(headline(view))))
+    if symbols := describe_symbols(views):
+        console.print(symbols)
     if noise := describe_noise(views):
         console.print(noise, style="yellow")
 
 
 def print_brief(result_set: ResultSet, console: Console) -> None:
     """Print the headlines, and then the latencies by region and call of the experiments without faults."""
-    views = experiments_of(result_set)
+    views = experiments_of(with_display_names(result_set))
     print_headlines(views, console)
     for view in views:
         if (view.calls or view.wide_area) and not any(run.faults for run in view.runs):

@@ -181,10 +181,13 @@ def _side(text: str) -> Side:
         result_set = read_results(path)
     except ResultsError as error:
         raise click.ClickException(str(error)) from None
-    if label and all(run.deployment.label != label for run in result_set.runs):
-        known = ", ".join(sorted({run.deployment.label for run in result_set.runs}))
-        raise click.ClickException(f"{path} has no target {label!r} (available: {known})")
     from bench.report.compare import Side
+    from bench.report.target_names import display_name
+
+    labels = {display_name(run.deployment): run.deployment.label for run in result_set.runs}
+    label = labels.get(label, label)
+    if label and label not in labels.values():
+        raise click.ClickException(f"{path} has no target {label!r} (available: {', '.join(sorted(labels))})")
 
     return Side(folder=result_set, label=label)
 

@@ -61,7 +61,7 @@ def latency_note(view: ExperimentView) -> str:
 
 def _metadata_checked(runs: list[RunResult]) -> str:
     points = sum(run.verdict.metadata.points for run in runs if run.verdict.metadata)
-    return f"{count_text(points)} points, {count_text(sum(run.verdict.checked for run in runs))} alias calls"
+    return f"{count_text(points)} metric points, {count_text(sum(run.verdict.checked for run in runs))} alias calls"
 
 
 def ratio_text(estimate: Estimate | None) -> str:
@@ -135,6 +135,8 @@ def fault_lines(run: RunResult) -> list[str]:
             lines.append(f"{what}: the longest pause was {fault.pause_ms:,.0f} ms{_pause_note(run, fault.pause_ms)}")
         elif fault.kind in RECONFIGURATIONS:
             lines.append(f"{what} did not fall within the measurement interval, so its pause is unknown")
+        if fault.is_late:
+            lines.append(f"{what} began or ended {fault.late_s:.1f} s late: faults are applied one at a time")
     if lines and not run.impacts and run.summary.max_ms > 2e3 * run.summary.gap_s:
         # A run of 0.6.0 or earlier, in which other operations went on completing while some waited.
         lines.append(f"{run.deployment.label}: the slowest operation took {run.summary.max_ms:,.0f} ms")

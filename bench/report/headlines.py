@@ -23,6 +23,7 @@ from bench.report.standings import (
     mean_of,
     rank_points,
 )
+from bench.report.target_names import SIMULATED, explain_symbols
 from bench.report.views import BACKGROUND_CORES_MIN, LOAD_AXES, ExperimentView, PointView
 from bench.results import Manifest, Scalar
 
@@ -32,8 +33,6 @@ NAMED_TARGETS_MAX: Final = 3
 
 CLAUSES_MAX: Final = 3
 
-_SIMULATED: Final = ", simulated"
-
 
 def report_title(manifest: Manifest, views: Sequence[ExperimentView]) -> str:
     """Return a title that names the targets, and the experiment or the suite."""
@@ -41,7 +40,7 @@ def report_title(manifest: Manifest, views: Sequence[ExperimentView]) -> str:
         return manifest.name
     points = [point for view in views for point in view.points]
     is_virtual = all(point.simulated for point in points)
-    shared_suffix = _SIMULATED if is_virtual else ""
+    shared_suffix = SIMULATED if is_virtual else ""
     labels = list(dict.fromkeys(point.label.removesuffix(shared_suffix) for point in points))
     if len(labels) > TITLE_TARGETS_MAX:
         labels[TITLE_TARGETS_MAX - 1 :] = [f"{len(labels) - TITLE_TARGETS_MAX + 1} others"]
@@ -56,8 +55,13 @@ def describe_noise(views: Sequence[ExperimentView]) -> str:
     if not busy:
         return ""
     return (
-        f"Other programs kept the machine busy in {busy} of {len(runs)} runs, so the leaders may differ on an idle one."
+        f"Other programs kept the machine busy in {busy} of {len(runs)} runs, so the ranking may differ on an idle one."
     )
+
+
+def describe_symbols(views: Sequence[ExperimentView]) -> str:
+    """Explain the symbols in the targets' names, such as ``f_z``; "" if there is none."""
+    return explain_symbols([label for view in views for label in view.labels])
 
 
 def metric_of(view: ExperimentView) -> Metric:
@@ -148,7 +152,7 @@ class _Wording:
 
     def name(self, label: str) -> str:
         """Return a target's label, without the word that all targets share."""
-        return label.removesuffix(_SIMULATED) if self._is_virtual else label
+        return label.removesuffix(SIMULATED) if self._is_virtual else label
 
     def clause(self, standings: Standings) -> str:
         """Say who leads, with the figures."""
@@ -160,7 +164,7 @@ class _Wording:
             return f"{self.name(best.point.label)} had {self._described(best, metric)}"
         if metric in {THROUGHPUT, MEAN_LATENCY} and any(entry.point.harness_limited for entry in entries[1:]):
             limited = self._names([entry for entry in entries if entry.point.harness_limited])
-            return f"no leader can be named, because the load generator limited {limited}"
+            return f"no winner can be named, because the load generator limited {limited}"
         if len(leaders) == 1:
             verb = "leads" if metric in {THROUGHPUT, MEAN_LATENCY} else "is disrupted least,"
             text = f"{self.name(best.point.label)} {verb} with {self._described(best, metric)}"
@@ -199,8 +203,9 @@ class _Wording:
             return f"a longest wait of {duration_text(entry.value)}"
         if not entry.value:
             return f"no operation delayed or failed {_wait_text(entry.point)}"
-        what = "of client time lost" if self._is_closed_loop else "of operations delayed or failed"
-        return f"{percent_text(entry.value)} {what} {_wait_text(entry.point)}"
+        if self._is_closed_loop:
+            return f"clients stalled for {percent_text(entry.value)} of the time {_wait_text(entry.point)}"
+        return f"{percent_text(entry.value)} of operations delayed or failed {_wait_text(entry.point)}"
 
     def _figure(self, entry: Entry, metric: Metric) -> str:
         if metric == THROUGHPUT:

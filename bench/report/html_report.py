@@ -16,13 +16,14 @@ import msgspec
 from bench.report.bottlenecks import explain
 from bench.report.convergence import convergence_rows
 from bench.report.formatting import fault_lines, verdict_text
-from bench.report.headlines import describe_noise, headline, report_title
+from bench.report.headlines import describe_noise, describe_symbols, headline, report_title
 from bench.report.impacts import impact_rows, is_closed_loop
 from bench.report.latency_tables import call_rows, column_titles, region_rows
 from bench.report.main_plot import select_main_plot
 from bench.report.model_error import model_errors
-from bench.report.plot_selection import PlotSpec, file_name, middle_value, select_plots
+from bench.report.plot_selection import PlotSpec, file_name, middle_value, palette_of, select_plots
 from bench.report.style import Palette, render
+from bench.report.target_names import with_display_names
 from bench.report.templating import environment
 from bench.report.views import ExperimentView, PointView, Predictor, deviations_of, experiments_of
 from bench.results import PLOTS, REPORT, Network, ResultSet
@@ -47,8 +48,9 @@ def write_report(folder: ResultSet, predictor: Predictor | None = None) -> Path:
 
     The predictions of ``predictor`` are drawn on the same plots.
     """
-    views = experiments_of(folder, predictor)
-    palette = Palette(list(dict.fromkeys(label for view in views for label in view.labels)))
+    named = with_display_names(folder)
+    views = experiments_of(named, predictor)
+    palette = palette_of(views)
     target = folder.path / PLOTS
     target.mkdir(parents=True, exist_ok=True)
     sections = [_section(view, palette, target, folder.manifest.machine.cores, predictor) for view in views]
@@ -58,11 +60,12 @@ def write_report(folder: ResultSet, predictor: Predictor | None = None) -> Path:
         environment()
         .get_template("report.html.j2")
         .render(
-            disagreements=None if predictor is None else model_errors([(name, folder, predictor)]),
+            disagreements=None if predictor is None else model_errors([(name, named, predictor)]),
             manifest=folder.manifest,
             title=report_title(folder.manifest, views),
             main_plot=main_plot and _plot(main_plot.kind, main_plot, target),
             noise=describe_noise(views),
+            symbols=describe_symbols(views),
             caveats=_caveats(views),
             result_set=folder,
             sections=sections,

@@ -32,10 +32,11 @@ class ImpactRow(msgspec.Struct, frozen=True, kw_only=True):
         longest = f"the longest wait was {duration_text(self.longest_wait_ms)}"
         if not (self.delayed_share or self.failed_share):
             return f"{self.point.label}: {where}no operation was delayed or failed; {longest}"
-        lost = f", which took {percent_text(self.share)} of the clients' time" if is_closed_loop(self.point) else ""
+        stalled = f", which stalled the clients for {percent_text(self.share)} of the time"
         return (
             f"{self.point.label}: {where}{percent_text(self.delayed_share)} of the operations were delayed and "
-            f"{percent_text(self.failed_share)} failed within {self.disrupted_s:.1f} s{lost}; {longest}"
+            f"{percent_text(self.failed_share)} failed within {self.disrupted_s:.1f} s"
+            f"{stalled if is_closed_loop(self.point) else ''}; {longest}"
         )
 
 

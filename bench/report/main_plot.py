@@ -45,7 +45,9 @@ def select_main_plot(views: Sequence[ExperimentView], palette: Palette) -> PlotS
         draw = plots.curve if view.axis in LOAD_AXES else plots.lines
         return PlotSpec("main", f"{view.title}: throughput and mean latency", partial(draw, view, palette, mean=True))
     panels = _panels(view, metric)
-    return PlotSpec("main", f"{view.title}: {panels[0].title}", partial(_draw_bars, view, palette, panels))
+    return PlotSpec(
+        "main", f"{view.title}: {' '.join(panels[0].title.split())}", partial(_draw_bars, view, palette, panels)
+    )
 
 
 def _panels(view: ExperimentView, metric: Metric) -> list[_Panel]:
@@ -56,8 +58,9 @@ def _panels(view: ExperimentView, metric: Metric) -> list[_Panel]:
     waits = _Panel("longest wait, s", _groups(view, LONGEST_WAIT, _waits), duration_text, 1e-3)
     if metric == LONGEST_WAIT:
         return [waits]
-    what = "client time lost" if any(map(is_closed_loop, view.points)) else "delayed or failed"
-    return [_Panel(f"{what}, %\n(lower is better)", _groups(view, AFFECTED_SHARE, _shares), percent_text, 100), waits]
+    is_closed = any(map(is_closed_loop, view.points))
+    what = "clients stalled,\n% of the time" if is_closed else "delayed or failed,\n% of operations"
+    return [_Panel(f"{what}\n(lower is better)", _groups(view, AFFECTED_SHARE, _shares), percent_text, 100), waits]
 
 
 def _latencies(point: PointView) -> dict[str, float]:

@@ -9,8 +9,9 @@ from typing import Any, Final
 
 from matplotlib.text import Text
 
-from bench.report.plot_selection import PlotSpec, file_name, select_plots
-from bench.report.style import Palette, in_column, render, styled
+from bench.report.plot_selection import PlotSpec, file_name, palette_of, select_plots
+from bench.report.style import in_column, render, styled
+from bench.report.target_names import with_display_names
 from bench.report.views import experiments_of
 from bench.results import ResultSet
 from replica.text.output import printable_lines
@@ -34,8 +35,8 @@ LAYOUT_PASSES: Final = 2
 
 def write_figures(result_set: ResultSet, target: Path, column_mm: float = COLUMN_MM) -> Sequence[Path]:
     """Write the plots of all experiments as PDF files, and return their paths."""
-    views = experiments_of(result_set)
-    palette = Palette(list(dict.fromkeys(label for view in views for label in view.labels)))
+    views = experiments_of(with_display_names(result_set))
+    palette = palette_of(views)
     plots = ((f"{file_name(view.name)}-{each.kind}", each) for view in views for each in select_plots(view, palette))
     return write_pdfs(plots, target, column_mm)
 

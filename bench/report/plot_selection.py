@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -28,6 +28,13 @@ class PlotSpec(msgspec.Struct, frozen=True):
     text: str
     """Its alt text."""
     draw: Callable[[], Any]
+
+
+def palette_of(views: Sequence[ExperimentView]) -> Palette:
+    """Return the colours of a report's targets."""
+    deployments = {point.label: point.deployment for view in views for point in view.points}
+    systems = {label: "etcd" if each.target == "etcd" else each.protocol for label, each in deployments.items()}
+    return Palette(list(deployments), systems)
 
 
 def select_plots(view: ExperimentView, palette: Palette) -> Iterator[PlotSpec]:

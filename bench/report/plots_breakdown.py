@@ -9,7 +9,7 @@ from matplotlib.lines import Line2D
 from matplotlib.patches import Patch
 
 from bench.report.axes import WIDTH, draw_series, use_log_ticks, use_plain_ticks
-from bench.report.style import FAULT, INK, STAGE_COLOURS, Palette, figure
+from bench.report.style import FAULT, INK, MARKERS, STAGE_COLOURS, Palette, figure
 from bench.report.views import ExperimentView
 from bench.results import RunResult, Scalar, Series
 from bench.results.weighting import supports
@@ -17,6 +17,11 @@ from replica.text.output import printable
 
 PROCESSES_MAX: Final = 8
 """The busiest processes of a target that are shown individually."""
+
+LINE_STYLES: Final = ("-", ":", "--", "-.")
+"""In a timeline, these and the markers tell the lines apart. A colour would be taken for another target's."""
+
+UNKNOWN_COLOUR: Final = "#BBBBBB"
 
 
 def slow_paths(view: ExperimentView, palette: Palette) -> Any:
@@ -52,8 +57,8 @@ def _draw_latency(axes: Any, series: Series, colour: str) -> None:
             axes.plot(
                 [(position + 0.5) * series.window_s for position in range(len(values))],
                 [value or math.nan for value in values],
-                color=f"C{index}" if regional else colour, linestyle=":" if index and not regional else "-",
-                linewidth=1.4, marker=".", markersize=4, label=name,
+                color=colour, linestyle=LINE_STYLES[index % len(LINE_STYLES)], linewidth=1.4, label=name,
+                marker=MARKERS[index % len(MARKERS)] if regional else ".", markersize=4,
             )  # fmt: skip
     if axes.lines:
         axes.set_yscale("log")
@@ -75,9 +80,9 @@ def timeline(run: RunResult, palette: Palette) -> Any:
         throughput.set_ylabel("completed,\noperations/s")
         unknown = [count / window_s for count in series.unknown] or [0.0] * (len(times) - 1)
         failed = [count / window_s for count in series.failed] or [0.0] * (len(times) - 1)
-        errors.stairs(failed, times, fill=True, color="#E69F00")
+        errors.stairs(failed, times, fill=True, color=FAULT)
         both = [one + other for one, other in zip(failed, unknown, strict=True)]
-        errors.stairs(both, times, baseline=failed, fill=True, color="#CC79A7")
+        errors.stairs(both, times, baseline=failed, fill=True, color=UNKNOWN_COLOUR)
         errors.set_ylabel("errors/s")
         errors.set_ylim(0, max([*both, 1.0]) * 1.15)
         _draw_latency(latency, series, colour)
@@ -113,8 +118,8 @@ def timeline(run: RunResult, palette: Palette) -> Any:
         throughput.set_title(f"{run.deployment.label}: availability around the faults")
         handles: list[Any] = [
             Patch(color=colour, alpha=0.5, label="completed"),
-            Patch(color="#E69F00", label="failed"),
-            Patch(color="#CC79A7", label="outcome unknown"),
+            Patch(color=FAULT, label="failed"),
+            Patch(color=UNKNOWN_COLOUR, label="outcome unknown"),
             Line2D([], [], color=INK, linewidth=3, label="measurement interval"),
         ]
         if any(event.pause_ms for event in run.faults):

@@ -1,21 +1,40 @@
 """Plot style and rendering: colours, fonts, figure sizes and reproducible output.
 
-The palette is Okabe and Ito's colour-blind-safe one. A target keeps its colour and marker in all plots of a report.
+The palette is Okabe and Ito's colour-blind-safe one, with some of Paul Tol's colours for the rarer protocols. A target
+keeps its colour and marker in all plots of a report, and a built-in protocol has the same colour in every report.
 """
 
 from __future__ import annotations
 
 import io
 import warnings
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
+from itertools import cycle
 from typing import Any, Final
 
 from replica.text.output import printable_lines
 
 COLOURS: Final = ("#0072B2", "#D55E00", "#009E73", "#CC79A7", "#E69F00", "#56B4E9", "#7F3C8D", "#444444")
 MARKERS: Final = ("o", "s", "^", "D", "v", "P", "X", "*")
+
+SYSTEM_COLOURS: Final = {
+    **dict(
+        zip(("multipaxos", "epaxos", "mencius", "raft", "wpaxos", "fpaxos", "bodega", "etcd"), COLOURS, strict=True)
+    ),
+    "vpaxos": "#882255",
+    "wankeeper": "#999933",
+    "pigpaxos": "#332288",
+    "sdpaxos": "#117733",
+    "chain": "#8C510A",
+    "craq": "#DDCC77",
+    "abd": "#44AA99",
+    "kpaxos": "#AA4499",
+    "caspaxos": "#EE8866",
+    "dynamo": "#BBCC33",
+    "null": "#999999",
+}
 
 STAGE_COLOURS: Final = {
     "way": "#BBBBBB",
@@ -91,13 +110,25 @@ def in_column(inches: float) -> Iterator[None]:
 
 
 class Palette:
-    """Assigns each target a colour and a marker by its position in the report."""
+    """Assigns each target a colour and a marker.
 
-    def __init__(self, labels: Sequence[str]) -> None:
+    ``systems`` has the protocol of each label. A protocol's first target gets that protocol's colour. The other targets
+    get the remaining colours in order.
+    """
+
+    def __init__(self, labels: Sequence[str], systems: Mapping[str, str] | None = None) -> None:
         self._place = {label: index for index, label in enumerate(labels)}
+        self._colours: dict[str, str] = {}
+        for label, system in (systems or {}).items():
+            if system in SYSTEM_COLOURS and SYSTEM_COLOURS[system] not in self._colours.values():
+                self._colours[label] = SYSTEM_COLOURS[system]
+        available = SYSTEM_COLOURS.values() if systems else COLOURS
+        unused = [colour for colour in available if colour not in self._colours.values()]
+        others = [label for label in labels if label not in self._colours]
+        self._colours.update(zip(others, cycle(unused or COLOURS)))
 
     def colour(self, label: str) -> str:
-        return COLOURS[self._place.get(label, 0) % len(COLOURS)]
+        return self._colours.get(label, COLOURS[0])
 
     def marker(self, label: str) -> str:
         index = self._place.get(label, 0)

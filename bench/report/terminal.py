@@ -28,6 +28,7 @@ from bench.report.formatting import (
 from bench.report.impacts import impact_rows
 from bench.report.latency_tables import LatencyRow, call_rows, column_titles, region_rows
 from bench.report.model_error import model_errors, print_model_errors
+from bench.report.target_names import with_display_names
 from bench.report.views import ExperimentView, Mark, PointView, Predictor, deviations_of, experiments_of
 from bench.results import ResultSet, RunResult
 
@@ -78,7 +79,7 @@ def table(view: ExperimentView) -> Table:
             grid.add_section()
     passed = "linearizable, with the number and share of operations checked"
     if view.calls:
-        passed = "invariants hold, acknowledged points are stored once, aliases are linearizable"
+        passed = "invariants hold, acknowledged metric points are stored once, aliases are linearizable"
     grid.caption = f"✓ {passed}; latencies {view.latencies_from}{latency_note(view)}"
     grid.caption_justify = "left"
     return grid
@@ -177,6 +178,7 @@ def print_deviations(runs: Sequence[RunResult], console: Console | None = None) 
 def print_tables(folder: ResultSet, console: Console | None = None, predictor: Predictor | None = None) -> None:
     """Print a result set's headlines and tables, its missing runs, and the prediction errors of ``predictor``."""
     out = console or _console()
+    folder = with_display_names(folder)
     views = experiments_of(folder)
     print_headlines(views, out)
     for view in views:

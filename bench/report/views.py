@@ -225,24 +225,24 @@ class PointView(msgspec.Struct, kw_only=True):
         return {region: (view.mean, view.p99 or math.nan) for region, view in latencies.items() if view.mean}
 
     def stages(self) -> dict[str, float]:
-        """Return the mean ms per stage at the replica that served the most writes; empty if not measured.
+        """Return the mean ms per stage over the replicas that served writes; empty if not measured.
 
-        Where each region has its own proposer, return the mean over them, because their quorums differ.
+        A replica counts by its share of the clients, or else by its traced commands, as successive leaders do.
         The extra stage ``way`` is the rest of the client-observed latency: the client and its round trip.
         """
         sums: dict[str, float] = {}
         weight = 0.0
         for run in self.usable:
-            served = {stage.replica: stage.count for stage in run.stages if stage.name == "total"}
-            if not served or run.call_shares:  # a metadata call is several requests
+            totals = [stage for stage in run.stages if stage.name == "total"]
+            if not totals or run.call_shares:  # a metadata call is several requests
                 continue
-            proposers = [max(served, key=lambda replica: served[replica])]
-            if len(served) == len(run.regions) and not run.faults:
-                proposers = list(served)
+            shares = {stage.replica: stage.client_share for stage in totals}
+            if not any(shares.values()):
+                traced = sum(stage.count for stage in totals)
+                shares = {stage.replica: stage.count / traced for stage in totals}
             own: dict[str, float] = {}
             for stage in run.stages:
-                if stage.replica in proposers:
-                    own[stage.name] = own.get(stage.name, 0.0) + stage.mean_ms / len(proposers)
+                own[stage.name] = own.get(stage.name, 0.0) + stage.mean_ms * shares.get(stage.replica, 0.0)
             total = own.pop("total")
             seen = _mean_write_ms(run)
             own["way"] = max(0.0, seen - total) if seen is not None else 0.0
@@ -326,11 +326,13 @@ class PointView(msgspec.Struct, kw_only=True):
             f"no samples of {', '.join(unmeasured)}": unmeasured,
             f"{failed} calls failed": failed,
             "a fault failed": any(fault.error for run in runs for fault in run.faults),
+            "fault behind schedule": any(fault.is_late for run in runs for fault in run.faults),
             "fault during warm-up": any(run.early_faults for run in runs),
             "fault after measurement": any(run.late_faults for run in runs),
             "stalled at end of run": any(run.stood_still for run in runs),
             f"checked up to {min(ends, default=0):.2g} s": ends,
             "leader outside requested region": any(run.leader_astray for run in runs),
+            "sequencer's region left to the election": any(map(_has_unplaced_sequencer, runs)),
             "few operations checked": any(run.verdict.thin for run in runs),
             "no netem": any(run.network is not None and run.network.fallback for run in runs),
             "RTT deviates from topology": self.network_differs,
@@ -340,6 +342,11 @@ class PointView(msgspec.Struct, kw_only=True):
             f"{len(self.runs) - len(runs)} of {len(self.runs)} runs failed": len(runs) < len(self.runs),
         }
         return [text for text, applies in caveats.items() if applies]
+
+
+def _has_unplaced_sequencer(run: RunResult) -> bool:
+    """Return True for SDPaxos across regions. Its latencies depend on the sequencer's region, which is not set."""
+    return bool(run.deployment.topology) and any(each.role == "sequencer" for each in run.resources)
 
 
 def _unmeasured(run: RunResult) -> list[str]:

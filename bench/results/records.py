@@ -18,6 +18,9 @@ CEILING_FACTOR: Final = 1.5
 CHECKED_MIN: Final = 50
 """A verdict on a sample of fewer operations is flagged."""
 
+FAULT_DELAY_MAX_S: Final = 0.5
+"""A fault that begins or ends later than this after its time is flagged."""
+
 STALL_MARGIN_MS: Final = 250.0
 """A wait is a stall only if it exceeds the slowest completed operation by this much."""
 
@@ -239,6 +242,13 @@ class FaultEvent(msgspec.Struct, kw_only=True):
     """Why the fault could not be injected or healed; empty on success."""
     pause_s: tuple[float, float] | None = None
     """Start and end of the longest time without a completed operation during the fault; None if not measured."""
+    late_s: float = 0.0
+    """How long its injection or its healing had to wait for that of earlier faults."""
+
+    @property
+    def is_late(self) -> bool:
+        """True if the run did not have the schedule that was asked for."""
+        return self.late_s > FAULT_DELAY_MAX_S
 
     @property
     def pause_ms(self) -> float | None:
@@ -312,6 +322,8 @@ class Stage(msgspec.Struct, kw_only=True):
     p50_ms: float = 0.0
     p99_ms: float = 0.0
     hdr: str = ""
+    client_share: float = 0.0
+    """The fraction of the clients for which this is the nearest replica; 0 without regions, or if they use a leader."""
 
 
 class Link(msgspec.Struct, kw_only=True):

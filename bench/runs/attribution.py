@@ -34,7 +34,7 @@ from bench.runs.process_usage import MachineMeter
 from deploy import Cluster
 from deploy.administration import admin, etcd
 from deploy.configuration.layout import ClusterLayout, ReplicaLayout
-from deploy.emulation.topology import Regions, Topology
+from deploy.emulation.topology import Regions, Topology, load_topology
 from replica.consensus.interface import Configuration, ConfigurationError, Member
 from replica.consensus.registry import find_protocol
 from replica.node.telemetry.stages import STAGES
@@ -298,6 +298,26 @@ def split_stages(
         parts["sync"].p50_ms, parts["sync"].p99_ms = own.p50_ms, own.p99_ms
     order = [*STACK, "total"]
     return [parts[name] for name in order if name in parts]
+
+
+def assign_client_shares(stages: Sequence[Stage], layout: ClusterLayout, client_shares: Mapping[str, float]) -> None:
+    """Set `Stage.client_share`, if each region's clients use their nearest replica.
+
+    The counts cannot tell it: a replica traces one command at a time, so a distant one traces fewer of its commands.
+    """
+    traced = {stage.replica: stage.count for stage in stages if stage.name == "total"}
+    regions = {entry.replica: entry.region for entry in layout.replicas if entry.replica in traced}
+    if not (layout.topology and regions) or find_protocol(layout.protocol).capabilities.routing == "leader":
+        return
+    topology = load_topology(layout.topology)
+    shares = dict.fromkeys(traced, 0.0)
+    for region, share in client_shares.items():
+        _, nearest = min((topology.round_trip(region, other), other) for other in regions.values())
+        serving = {replica: traced[replica] for replica in regions if regions[replica] == nearest}
+        for replica, count in serving.items():
+            shares[replica] += share * count / sum(serving.values())
+    for stage in stages:
+        stage.client_share = shares.get(stage.replica, 0.0)
 
 
 def quantile(buckets: Buckets, share: float) -> float:

@@ -157,6 +157,7 @@ class Timeline:
     def _inject(self, fault: Fault) -> None:
         self._pending.remove(fault)
         event = FaultEvent(at_s=self._now(), kind=fault.kind, detail=fault.text())
+        event.late_s = max(0.0, event.at_s - fault.at_s)
         self._events.append(event)
         if fault.kind == "heal":
             self._heal_all(wait=False)
@@ -179,8 +180,7 @@ class Timeline:
             return
         event.at_s = min(event.at_s, self._now())
         self._active.append(active)
-        if fault.for_s:
-            self._schedule(self._now() + fault.for_s, lambda: self._heal([active], wait=False))
+        self._schedule_healing([active], fault.for_s)
 
     def _inject_in_region(self, fault: Fault, event: FaultEvent) -> None:
         """Apply a fault to a region's current members, as one event."""
@@ -199,8 +199,19 @@ class Timeline:
                 event.error = str(error)
             else:
                 self._active.append(part)
-        if fault.for_s:
-            self._schedule(self._now() + fault.for_s, lambda: self._heal(parts, wait=False))
+        self._schedule_healing(parts, fault.for_s)
+
+    def _schedule_healing(self, parts: list[_ActiveFault], after_s: float) -> None:
+        """Heal the parts of one fault after a time; with 0, they last until the run ends."""
+        due_s, event = self._now() + after_s, parts[0].event
+
+        def heal() -> None:
+            if any(part in self._active for part in parts):
+                event.late_s = max(event.late_s, self._now() - due_s)
+            self._heal(parts, wait=False)
+
+        if after_s:
+            self._schedule(due_s, heal)
 
     def _detail(self, fault: Fault, active: _ActiveFault) -> str:
         named = msgspec.structs.replace(fault, replica=active.replica, peer=active.peer)

@@ -18,7 +18,7 @@ from bench.load.generator_pool import GeneratorPool
 from bench.load.history import WHOLE_MAX, Recording
 from bench.load.measurements import Window, longest_pause, merge
 from bench.results import Resources, RunResult, RunVerdict, Stage
-from bench.runs.attribution import Observer
+from bench.runs.attribution import Observer, assign_client_shares
 from bench.runs.fault_impact import measure_impacts
 from bench.runs.faults import Timeline, make_timeline
 from bench.runs.hosts import clock_records
@@ -79,6 +79,8 @@ async def measure(plan: Plan, target: Target, run: RunResult, *, ceiling: float,
         for number, each in enumerate(outputs, 1)
     ]
     _summarize(plan, run, outputs, window, ceiling)
+    if target.cluster is not None:
+        assign_client_shares(run.stages, target.cluster.layout, run.client_shares)
     busiest_s = max(output.cpu_user_s + output.cpu_system_s for output in outputs)
     if isinstance(target, PluginTarget) and busiest_s > BUSY_GENERATOR * plan.load_s:
         run.harness_limited = True

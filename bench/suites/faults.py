@@ -25,7 +25,10 @@ A fault is a table in a suite file, or the equivalent text of a `--fault` flag:
 | ``replace`` | replaces a member with a new, empty one | ``replica`` |
 | ``switch`` | switches the cluster to another protocol, with ``options`` | ``protocol`` |
 
-The last four are *reconfigurations*. They are permanent, and the next fault waits until they are complete.
+The last four are *reconfigurations*. They are permanent.
+
+On real processes, faults are injected and healed one at a time, so a reconfiguration or a slow restart holds up the
+next. The report gives the actual times, and flags a fault that was more than half a second late.
 
 Without ``peer``, a link fault affects all links of the replica. Examples of the text form: ``5s kill leader``,
 ``2s pause 3 for 1.5s``, ``2s drop 1 -> 2``, ``2s slow leader 50ms for 3s``, ``2s flaky 2 -> 1 0.3``,

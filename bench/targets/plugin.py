@@ -151,7 +151,8 @@ class PluginTarget(Target):
             self.stop_member(member, graceful=False)
 
     def dead(self) -> list[str]:
-        return [f"replica {member}" for member, process in self._processes.items() if not process.running]
+        started = dict(self._processes)  # faults change it on another thread
+        return [f"replica {member}" for member, process in started.items() if not process.running]
 
     def processes(self) -> dict[str, int]:
         running = dict(self._processes)  # faults change it on another thread

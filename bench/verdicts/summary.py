@@ -44,7 +44,7 @@ def summarize(result_set: ResultSet) -> tuple[str, int]:
     message = ", ".join(f"{count} {names[answer]}" for answer, count in counts.items() if count)
     if points := [verdict.metadata.points for verdict in passed if verdict.metadata is not None]:
         aliases = sum(verdict.checked for verdict in passed) - sum(checked)
-        metadata = f"{len(points)} with consistent metadata ({sum(points)} points, {aliases} alias calls)"
+        metadata = f"{len(points)} with consistent metadata ({sum(points)} metric points, {aliases} alias calls)"
         message = f"{metadata}, {message}" if message else metadata
     compared = sum(run.verdict.digests != "not compared" for run in result_set.runs)
     agreed = f"; at the end the replicas agreed in all {compared} that could be compared" if compared else ""

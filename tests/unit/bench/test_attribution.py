@@ -8,6 +8,7 @@ import pytest
 from bench.results import Stage
 from bench.runs.attribution import (
     Reading,
+    assign_client_shares,
     counters_between,
     critical_paths_ms,
     leader_of,
@@ -100,6 +101,16 @@ def test_stages_cover_only_the_interval_between_readings():
     assert result["total"].count == 20
     assert result["total"].mean_ms == pytest.approx(5.0)
     assert 1 < result["total"].p50_ms < 10
+
+
+@pytest.mark.parametrize(("protocol", "shares"), [("epaxos", [0.2, 0.2, 0.6]), ("multipaxos", [0, 0, 0])])
+def test_a_replica_gets_the_share_of_the_clients_that_are_nearest_to_it(protocol, shares):
+    regions = {1: "ohio", 2: "ohio", 3: "california"}
+    replicas = [ReplicaLayout(replica=replica, client="", peer="", region=at) for replica, at in regions.items()]
+    layout = ClusterLayout(cluster="", driver="process", protocol=protocol, replicas=replicas, topology="wan5")
+    stages = [Stage(name="total", replica=replica, count=10) for replica in regions]
+    assign_client_shares(stages, layout, {"ohio": 0.3, "virginia": 0.1, "california": 0.1, "japan": 0.5})
+    assert [stage.client_share for stage in stages] == pytest.approx(shares)
 
 
 def test_a_replica_that_served_no_client_has_no_stages():

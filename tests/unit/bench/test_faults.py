@@ -9,6 +9,7 @@ import pytest
 
 from bench.load.measurements import LatencyCollector, Window, longest_pause
 from bench.report.formatting import fault_lines
+from bench.report.views import PointView
 from bench.results import Deployment, FaultEvent, RunResult
 from bench.runs.faults import Timeline, faults_of, make_timeline
 from bench.runs.planning import plan_suite
@@ -19,6 +20,7 @@ from deploy import ClusterError
 from deploy.administration import admin
 from deploy.configuration.layout import ClusterLayout, ReplicaLayout
 from tests.support.nodes import eventually
+from tests.unit.bench.result_fixtures import run_result
 
 
 @pytest.mark.parametrize(
@@ -223,6 +225,18 @@ async def test_a_fault_that_was_due_but_not_reached_is_recorded_as_failed(inject
     [event] = timeline.events()
     assert (event.at_s, event.detail) == (1, "kill 1")
     assert "still in progress when the run ended" in event.error
+
+
+async def test_a_slow_reconfiguration_makes_the_faults_around_it_late(injected):
+    cluster = FakeCluster()
+    faults = parse_faults(["0s pause 1 for 1s", "0s replace 2", "1s kill 3"])
+    timeline = Timeline(faults, cluster, clock=lambda: 4.0 * (("replace", 2) in cluster.done))  # type: ignore[arg-type]
+    await timeline.start(0.0)
+    await eventually(lambda: len(cluster.done) == 4, "the faults")
+    await timeline.stop()
+    assert [event.late_s for event in timeline.events()] == [3, 0, 3]
+    point = PointView(label="a", value="", runs=[run_result("x", "a", faults=timeline.events())])
+    assert "fault behind schedule" in point.flags()
 
 
 async def test_healing_one_fault_leaves_the_others(injected):

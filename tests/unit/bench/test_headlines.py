@@ -14,6 +14,7 @@ from bench.load.measurements import LatencyCollector, Window
 from bench.report import experiments_of, print_tables, write_report
 from bench.report.brief import print_brief
 from bench.report.headlines import headline, report_title
+from bench.report.plot_selection import palette_of
 from bench.report.table_export import rows_of
 from bench.results import FaultEvent, RunVerdict, Summary, read_results
 from bench.runs.fault_impact import measure_impacts
@@ -135,7 +136,7 @@ def test_the_load_generator_decides_no_lead(said):
     runs[1].harness_limited = True
     assert said(runs) == "b leads with 200 operations/s (client-bound), against 100 for a."
     runs[0].harness_limited = True
-    assert said(runs) == "no leader can be named, because the load generator limited b and a."
+    assert said(runs) == "no winner can be named, because the load generator limited b and a."
 
 
 def test_a_sweep_of_the_load_is_decided_at_both_ends(said):
@@ -213,6 +214,35 @@ def test_the_page_and_the_terminal_lead_with_the_same_answer(tmp_path):
         assert output.getvalue().startswith(f"Workload uniform: {headline(view)}\n")
 
 
+@pytest.mark.usefixtures("unrendered_plots")
+def test_a_target_is_named_with_its_settings_and_their_meaning(tmp_path):
+    runs = [
+        run_result("x", "vpaxos, my own", throughput=100.0),
+        run_result("x", "vpaxos, f_z 0", throughput=200.0, deployment={"options": {"f_z": 0}}),
+    ]
+    stored = read_results(write_results(tmp_path, runs))
+    stored.manifest.suite["baseline"] = "vpaxos, f_z"
+    print_tables(stored, Console(file=(output := io.StringIO()), width=200))
+    for text in (output.getvalue(), write_report(stored).read_text()):
+        assert "vpaxos (f_z=0) leads with 200 operations/s, against 100 (0.50×) for vpaxos, my own." in text
+        assert "f_z is the number of regions that may fail." in text
+        assert "throughput vs vpaxos (f_z=0)" in text
+    for name in ("vpaxos (f_z=0)", "vpaxos, f_z 0"):
+        done = CliRunner().invoke(bench, ["compare", f"{stored.path}:vpaxos, my own", f"{stored.path}:{name}"])
+        assert "2.00×" in done.output
+
+
+def test_a_protocol_has_the_same_colour_in_every_report(tmp_path):
+    def colours(*labels):
+        runs = [run_result("x", label, deployment={"protocol": label.split()[0]}) for label in labels]
+        palette = palette_of(experiments_of(read_results(write_results(tmp_path / labels[0], runs))))
+        return {label: palette.colour(label) for label in labels}
+
+    few, many = colours("vpaxos", "multipaxos"), colours("mine", "multipaxos", "multipaxos again", "raft", "vpaxos")
+    assert few.items() < many.items()
+    assert len(set(many.values())) == len(many)
+
+
 # --------------------------------------------------------------------------------------------------------------- faults
 
 
@@ -264,6 +294,11 @@ def test_a_closed_loop_is_ranked_by_time_since_any_outage_delays_one_operation()
     brief, long = (impact_of([*usual, (3.0, 3.0 + seconds)], callers=[1]) for seconds in (0.5, 4.0))
     assert (brief.delayed, long.delayed) == (1, 1)
     assert (brief.share, long.share) == pytest.approx((0.05, 0.4))
+
+
+def test_a_closed_loop_says_for_how_long_its_clients_were_stalled(said):
+    run = run_result("x", "a", faults=KILL, impacts=[impact_of([(1.0, 1.01), (3.0, 7.0)], callers=[1])])
+    assert said([run]) == "a had clients stalled for 40% of the time (longest wait 4.0 s)."
 
 
 def test_a_fault_without_effect_says_so(said):

@@ -113,6 +113,25 @@ def test_the_quorum_of_a_distant_proposer_is_not_charged_to_the_client(tmp_path)
     assert result["way"] < 3
 
 
+@pytest.mark.parametrize(("shares", "apply_ms"), [((0.75, 0.25), 2), ((0, 0), 3)])
+def test_proposers_count_by_their_clients_or_else_by_their_commands(tmp_path, shares, apply_ms):
+    measured = [*stages(20, replica=1), *stages(100, replica=2)]
+    for stage in measured:
+        stage.client_share = shares[stage.replica - 1]
+    [view] = views_of(tmp_path, [run_result("x", "a", regions={"a": 20.0, "b": 20.0, "c": 100.0}, stages=measured)])
+    assert view.points[0].stages()["apply"] == pytest.approx(apply_ms)
+
+
+def test_a_sequencer_that_could_be_in_any_region_is_a_caveat(tmp_path):
+    used = resources()[:3]
+    used[0].role = "sequencer"
+    runs = [
+        run_result("x", name, resources=used, deployment={"topology": at}) for name, at in (("a", "wan3"), ("b", ""))
+    ]
+    [view] = views_of(tmp_path, runs)
+    assert [point.flags() for point in view.points] == [["sequencer's region left to the election"], []]
+
+
 @pytest.mark.parametrize(("offered", "metric"), [(101, "mean latency"), (200, "throughput"), (0, "throughput")])
 def test_targets_that_keep_up_with_an_open_loop_are_compared_by_latency(tmp_path, offered, metric):
     runs = [run_result("x", label, throughput=100.0) for label in "ab"]
