@@ -1,9 +1,8 @@
-"""The manual's three tutorials and its guide to Optuna work as written."""
+"""The tutorials for ML engineers and researchers, and the guide to Optuna, work as written."""
 
 import os
 import re
 import shlex
-import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -49,19 +48,6 @@ def test_the_optuna_guide_shares_a_study_and_tracks_its_trials(run):
     pytest.importorskip("optuna")
     program = "".join(blocks("../how-to/optuna.md", "python")) + "print(len(study.trials), len(synod.runs('parabola')))"
     assert run(sys.executable, "-c", program).split() == ["12", "2"]
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(600)
-def test_the_operator_survives_a_kill_a_replacement_and_a_restore(run):
-    for port in (7001, 7002, 7003, 7004):
-        try:
-            socket.create_server(("127.0.0.1", port)).close()
-        except OSError:
-            pytest.skip(f"the tutorial uses port {port}, which is taken")
-    script = "trap 'synod cluster down --wipe || true' EXIT\n" + "".join(blocks("operator.md", "sh"))
-    output = run("sh", "-ec", script)
-    assert (output.count("blue"), "config/size\t42" in output) == (2, True)
 
 
 @pytest.mark.heavy

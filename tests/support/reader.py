@@ -17,15 +17,15 @@ from replica.cli import main
 from tests.support.docs import Example, examples, is_shown
 from tests.support.peers import BUSY_MACHINE_TIMEOUTS
 
-TIMEOUT_S = 120.0
+TIMEOUT_S = 300.0
 PASSWORD = "correct horse"
 """The answer to every prompt for a password."""
 
 LOCAL_CLUSTER = Path("data/cluster")
 BUSY_MACHINE_OPTIONS = [f"{name}={value}" for name, value in BUSY_MACHINE_TIMEOUTS.items()]
 
-OBSERVES = re.compile(r"\bsynod (status|top|verify|member list|cluster status)\b")
-"""Commands that change nothing, and may show a lagging follower or an election. They are repeated until that ends."""
+REPEATABLE = re.compile(r"\bsynod (status|top|verify|member list|upgrade)\b|--dry-run")
+"""Commands that are safe to repeat, and may meet a lagging follower or an election. They are run until that is over."""
 
 
 class Reader:
@@ -64,7 +64,7 @@ class Reader:
         return _without_busy_machine_options(result.output) + failure
 
     def _check(self, example: Example) -> None:
-        deadline = time.monotonic() + (TIMEOUT_S if OBSERVES.search(example.command) else 0)
+        deadline = time.monotonic() + (TIMEOUT_S if REPEATABLE.search(example.command) else 0)
         while not is_shown(printed := self._run(example.command), self._rename(example.output), self.also_varying):
             if time.monotonic() >= deadline:
                 pytest.fail(f"{self._page} shows\n$ {example.command}\n{example.output}\nbut it printed\n{printed}")

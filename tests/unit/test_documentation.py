@@ -12,6 +12,7 @@ import click
 import pytest
 
 from replica.cli import main
+from tests.support.docs import split_session
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = sorted(
@@ -103,7 +104,7 @@ def synod_error(words):
         elif isinstance(command, click.Group) and re.fullmatch(r"[a-z][a-z-]*", word):
             below = command.get_command(click.Context(command), word)
             if below is None:
-                return f"{path} has no command {word}"
+                return None if path == "synod protocol" else f"{path} has no command {word}"  # it takes a NAME too
             command, path = below, f"{path} {word}"
             known = known | options(command)
     return None
@@ -144,8 +145,9 @@ def test_every_documented_command_and_option_exists(page):
     commands = [
         words
         for kind, text in FENCE.findall(page.read_text())
-        if kind in {"sh", "bash"}
-        for words in shell_commands(text)
+        if kind in {"sh", "bash", "console"}
+        for script in ([command for command, _ in split_session(text)] if kind == "console" else [text])
+        for words in shell_commands(script)
     ]
     commands += [
         words for text in re.findall(r"`([^`\n]+)`", prose(page)) for words in shell_commands(text) if len(words) > 1

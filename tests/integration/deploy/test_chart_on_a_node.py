@@ -212,7 +212,7 @@ def write_values(shell, image, s3, **more):
 
 
 def install(shell, before_helm=""):
-    (script,) = shell_blocks(PAGE, "Install")
+    script = "".join(shell_blocks(PAGE, "Install"))
     assert len(script.replace("\\\n", "").splitlines()) <= 10
     passwords = dict(re.findall(r"(\w+): \S+, password (\S+)", shell(script.replace("helm ", f"{before_helm}helm "))))
     # The clients get no keys for S3.
