@@ -14,7 +14,7 @@ from replica.console.pages.attempts import show_attempts
 from replica.console.pages.metric_search import has_curve, search_metrics
 from replica.console.pages.query_params import integer_param
 from replica.console.pages.relatives import RunRelatives, read_relatives
-from replica.console.pages.run_models import RunModels, tabulate_models, versions_with_metrics
+from replica.console.pages.run_models import RunModels, tabulate_models, versions_among
 from replica.console.rendering import build_url, object_url, redirect, render_page
 from replica.console.tables.columns import FORK_TAGS, SYSTEM_TAGS, is_internal, note_tag
 from replica.console.tables.related import for_display, read_summaries
@@ -120,7 +120,8 @@ async def _read_models(request: Request, outputs: Group, edges: Sequence[Edge], 
     candidates: Sequence[AnyObject | None] = [other for _, other in outputs.items]
     if order and outputs.more:
         candidates = await metadata.objects_at([edge.target for edge in edges if edge.kind == "output"], revision)
-    versions = await VersionMetrics(metadata.backend).complete(versions_with_metrics(candidates), revision)
+    # No metric is named, so none is looked up in the curves. A version shows what it has recorded or was scored with.
+    versions = await VersionMetrics(metadata.backend).complete(versions_among(candidates), revision, ())
     return tabulate_models(versions, order, NEIGHBOURS_MAX)
 
 

@@ -21,14 +21,14 @@ class RunModels(msgspec.Struct, frozen=True):
     metrics: Sequence[str]
 
 
-def versions_with_metrics(outputs: Iterable[AnyObject | None]) -> list[Artifact]:
-    """Return the versions among outputs that have recorded metrics."""
+def versions_among(outputs: Iterable[AnyObject | None]) -> list[Artifact]:
+    """Return the model versions among outputs, without the purged ones."""
     models = [each for each in outputs if isinstance(each, Artifact) and each.type == MODEL_TYPE]
-    return [each for each in models if each.version and each.metrics and each.state != PURGED]
+    return [each for each in models if each.version and each.state != PURGED]
 
 
-def tabulate_models(outputs: Iterable[AnyObject | None], order: str, limit: int) -> RunModels:
-    """Return the first of `versions_with_metrics`. Raises `InvalidValue` for a wrong order."""
-    order, versions = order or NEWEST, versions_with_metrics(outputs)
+def tabulate_models(completed: Iterable[Artifact], order: str, limit: int) -> RunModels:
+    """Return the first of the versions that have metrics. Raises `InvalidValue` for a wrong order."""
+    order, versions = order or NEWEST, [each for each in completed if each.metrics]
     metrics = rank_metrics({name for each in versions for name in each.metrics}, ordered_metric(order))
     return RunModels(sort_versions(sort_versions(versions, "version"), order)[:limit], order, metrics[:METRICS_SHOWN])

@@ -148,6 +148,17 @@ async def test_an_invalid_view_is_not_saved(console):
     assert await listed_views(console) == {}
 
 
+async def test_a_runs_page_ranks_the_versions_that_were_scored_only_later(console, tmp_path, monkeypatch):
+    monkeypatch.setenv("SYNOD_HOME", str(tmp_path))
+    (weights := tmp_path / "weights").write_text("w")
+    async with console.md.execution("synod.run") as run:
+        versions = [await run.log_model(weights, "net") for _ in range(2)]
+    for version, score in zip(versions, (0.625, 0.375), strict=True):
+        await console.md.log_metrics(version, {"test": [(0, score)]})
+    page = await console.get(f"/runs/{run.id}?order=metrics.test")
+    assert (names_in(page), ">0.375<" in page.text) == (["net@2", "net@1"], True)
+
+
 async def test_sorting_a_runs_models_finds_the_best_beyond_those_listed(console, tmp_path, monkeypatch):
     monkeypatch.setenv("SYNOD_HOME", str(tmp_path))
     monkeypatch.setattr(objects, "NEIGHBOURS_MAX", 2)
