@@ -60,6 +60,8 @@ async def create_run(
             create_time_ms=begin.time_ms,
         )
         await write_run(backend, txn, None, created, lease=lease)
+        if source is not None:  # its deletion copies the beginning only to the forks that exist by then
+            await txn.require_object(backend.keys, source.id)
         for role, artifact in begin.inputs:
             await backend.types.expect_kind(artifact, "artifact")
             await backend.writer.link(txn, "input", artifact, created.id, role)
@@ -88,7 +90,12 @@ async def create_run(
             extend(txn, created.id)
         return created
 
-    return await backend.db.transact("begin execution", build)
+    try:
+        return await backend.db.transact("begin execution", build)
+    except NotFound:
+        if source is None or await backend.db.get_key(backend.keys.object(source.id)) is not None:
+            raise
+    return await create_run(backend, begin, lease, extend)  # now as a fork whose source is missing
 
 
 async def write_reported_run(

@@ -18,8 +18,9 @@ from replica.metadata.batching import map_concurrently
 from replica.metadata.errors import NotFound, logger
 from replica.metadata.identifiers import padded_native_id
 from replica.metadata.lifecycle.records import Begin, Fork
-from replica.metadata.model import Execution
+from replica.metadata.model import RUN_TYPE, Execution
 from replica.metadata.storage.index_keys import entry_owner
+from replica.metadata.storage.transaction import TransactionBuilder
 
 SOURCE_TAG: Final = "synod.fork.source"
 """MLflow's id of the source."""
@@ -56,6 +57,11 @@ async def link_to_source(backend: Backend, fork: Fork) -> tuple[dict[str, str | 
     if fork.required:
         raise NotFound(f"there is no run {fork.source} to fork from, so no run was started")
     if isinstance(fork.source, str):  # its spool may still be on the way
+        logger.warning(
+            "run %s is not in this store, so its fork does not join that run's experiment, and lacks its beginning "
+            "until that run is synced. Sync a source before its forks, or give them experiment=",
+            fork.source,
+        )
         attempt = CREATOR if fork.spool == fork.source else fork.spool  # a run without a key is named by its spool
         tags = {SOURCE_TAG: fork.source, STEP_TAG: str(fork.step), ATTEMPT_TAG: f"/{attempt}" if attempt else None}
         return tags, None
@@ -102,6 +108,18 @@ async def read_forks(backend: Backend, sources: Iterable[Execution], revision: i
     # The tag may be left from a deleted run whose key, and so whose id in MLflow's API, one of these has now.
     linked = await read_sources(backend, sorted(entry_owner(item.key) for own in entries for item in own), revision)
     return {fork: source for fork, source in linked.items() if source in by_id}
+
+
+async def has_new_forks(backend: Backend, txn: TransactionBuilder, source: Execution, revision: int) -> bool:
+    """Return True if a run was forked after a revision. Otherwise require that it is not forked before the commit."""
+    typedef = await backend.types.find_type("execution", RUN_TYPE, revision)
+    if typedef is None:
+        return False
+    prefix = backend.keys.tagged_with(typedef.number, SOURCE_TAG, source.mlflow_id)
+    if txn.stale:  # a first attempt spends no request on what its commit checks
+        txn.require_prefix_unchanged(prefix, since=revision)
+        return False
+    return any(item.mod_revision > revision for item in await txn.get_prefix(prefix))
 
 
 async def _find_source(backend: Backend, ref: int | str, revision: int) -> Execution | None:

@@ -1,7 +1,8 @@
 """Execution of a deletion plan, in transactions that each leave the store consistent.
 
-A transaction requires that its objects and their owners are unchanged since the plan, and have no new edge or alias.
-Owners go last, so an interrupted deletion can be repeated. A run with up to about ten files takes one transaction.
+A transaction requires that its objects and their owners are unchanged since the plan, and have no new edge, alias or
+fork. Owners go last, so an interrupted deletion can be repeated. A run with up to about ten files takes one
+transaction.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from replica.client.errors import Conflict
 from replica.metadata.assets.versions import PURGED_ALONE, PURGED_WITH_RUN
-from replica.metadata.attempts.forks import read_forks
+from replica.metadata.attempts.forks import has_new_forks, read_forks
 from replica.metadata.attempts.selections import copy_beginning
 from replica.metadata.backend import Backend
 from replica.metadata.errors import MetadataError, NotFound, PartlyDeleted
@@ -76,7 +77,7 @@ class PlanExecutor:
                 forks = await self._preserve_forks(steps, revision)
                 if not report.dry_run:
                     await ProvenanceKeeper(self._backend, revision).preserve(steps, forks)
-                await self._execute(steps)
+                await self._execute(steps, revision)
             except _PlanOutdated:
                 continue
             except MetadataError as error:
@@ -110,7 +111,7 @@ class PlanExecutor:
             self._report.forks[fork.id] = fork.label
         return sources
 
-    async def _execute(self, steps: list[Step]) -> None:
+    async def _execute(self, steps: list[Step], revision: int) -> None:
         backend, report, done = self._backend, self._report, 0
         for batch in self._batches(steps):
             self._progress("deleting objects", done, len(steps))
@@ -123,7 +124,7 @@ class PlanExecutor:
                 inputs = [
                     self._keys.object(obj.id) for write in batch for obj in (write.step.node.obj, *write.step.owners)
                 ]
-                await backend.db.transact("delete", partial(self._write, batch), prefetch=inputs)
+                await backend.db.transact("delete", partial(self._write, batch, revision), prefetch=inputs)
                 await backend.deleter.finish([node.obj.id for node in nodes if not node.is_version])
             for node in nodes:
                 (report.purged if node.is_version else report.deleted)[node.obj.id] = node.obj.label
@@ -157,11 +158,12 @@ class PlanExecutor:
             removed.add(obj.id)
         # Any property may have an index entry, and so may the URI and digest in a user's type.
         fixed = OBJECT_OPERATIONS + len(step.owners) + len(obj.properties) + (0 if obj.type.startswith(RESERVED) else 2)
+        fixed += isinstance(obj, Execution)  # the condition on its forks
         for begin in range(0, len(keys) or 1, EDGE_KEYS_MAX):
             chunk = keys[begin : begin + EDGE_KEYS_MAX]
             yield _Write(step, chunk, begin + EDGE_KEYS_MAX >= len(keys), fixed + len(chunk))
 
-    async def _write(self, batch: list[_Write], txn: TransactionBuilder) -> None:
+    async def _write(self, batch: list[_Write], revision: int, txn: TransactionBuilder) -> None:
         keys = self._keys
         for write in batch:
             for obj in (write.step.node.obj, *write.step.owners):
@@ -175,6 +177,8 @@ class PlanExecutor:
         for node, items in zip(nodes, edges, strict=True):
             planned = {keys.edge_at(node.obj.id, code, other) for code, ids in node.edges.items() for other in ids}
             if any(item.key not in planned for item in items):
+                raise _PlanOutdated
+            if isinstance(node.obj, Execution) and await has_new_forks(self._backend, txn, node.obj, revision):
                 raise _PlanOutdated
             if isinstance(node.obj, Artifact) and node.is_version:
                 await self._backend.assets.write_purge(

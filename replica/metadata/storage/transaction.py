@@ -138,9 +138,9 @@ class TransactionBuilder:
         self.require_prefix_unchanged(prefix)
         return items
 
-    def require_prefix_unchanged(self, prefix: bytes) -> None:
-        """Require that no key with a prefix is written after this attempt's revision, which must have been chosen."""
-        self._conditions[Unchanged(prefix, prefix_end(prefix), self.revision)] = None
+    def require_prefix_unchanged(self, prefix: bytes, *, since: int = 0) -> None:
+        """Require that no key with a prefix is written after a revision: by default this attempt's, once chosen."""
+        self._conditions[Unchanged(prefix, prefix_end(prefix), since or self.revision)] = None
 
     def require_unchanged(self, key: bytes, revision: int) -> None:
         """Require that a key was last modified at ``revision``, or for 0 that it is absent."""

@@ -1,5 +1,6 @@
 """Forks, namesakes and evaluations: what is done to one run leaves the others as they are."""
 
+import asyncio
 import itertools
 import pickle
 
@@ -7,8 +8,10 @@ import pandas as pd
 import pytest
 
 import synod
+from replica.metadata.attempts import creation
 from replica.metadata.errors import InvalidValue, NotFound, WrongState
 from replica.metadata.mlflow.store import MlflowStore
+from replica.metadata.space.executor import PlanExecutor
 from tests.unit.metadata.maintenance.test_restore import call
 from tests.unit.metadata.tracking.test_best_checkpoint import command, where
 from tests.unit.metadata.tracking.test_requeue import PREEMPTED, job, local_store, log  # noqa: F401 - fixtures
@@ -51,6 +54,46 @@ def test_gc_of_a_source_that_mlflows_client_has_deleted_leaves_its_fork_whole(jo
     call(job.md, lambda inner: MlflowStore(inner, str(tmp_path)).runs.set_deleted(run_id, deleted=True))
     assert list(job.md.gc(grace_s=0).forks) == [second]
     assert shown(job.md, second)["loss"] == [1, 1, 2, 2]
+
+
+def test_a_fork_that_starts_while_its_source_is_deleted_gets_its_beginning(job, monkeypatch):
+    (source := log(job.start(key="a"), [1, 1, 1])).finish()
+    forks, execute = [], PlanExecutor._execute
+
+    async def fork_first(self, *arguments):
+        if not forks:
+            forks.append(await asyncio.to_thread(job.start, key="b", fork_from=source.id, step=2))
+        await execute(self, *arguments)
+
+    monkeypatch.setattr(PlanExecutor, "_execute", fork_first)
+    assert list(job.md.delete(source.id).forks) == [forks[0].id]
+    log(forks[0], [2]).finish()
+    assert shown(job.md, forks[0].id) == {"loss": [1, 1, 2]}
+
+
+def test_a_fork_does_not_start_from_a_source_that_was_deleted_a_moment_ago(job, monkeypatch):
+    (source := log(job.start(key="a"), [1, 1, 1])).finish()
+    link_to_source = creation.link_to_source
+
+    async def delete_afterwards(*arguments):
+        link = await link_to_source(*arguments)
+        await asyncio.to_thread(job.md.delete, source.id)
+        return link
+
+    monkeypatch.setattr(creation, "link_to_source", delete_afterwards)
+    with pytest.raises(NotFound, match="to fork from"):
+        job.start(key="b", fork_from=source.id, step=2)
+
+
+def test_a_fork_that_is_synced_before_its_source_says_what_it_misses(job, tmp_path, monkeypatch, caplog):
+    monkeypatch.setenv("SYNOD_SPOOL", str(tmp_path / "source"))
+    (source := log(job.start(key="a", experiment="e", offline=True), [1, 1])).finish()
+    monkeypatch.setenv("SYNOD_SPOOL", str(tmp_path / "fork"))
+    log(job.start(key="b", name="fork", fork_from=source, step=1, offline=True), [2]).finish()
+    assert not job.sync(tmp_path / "fork")
+    assert "does not join that run's experiment" in caplog.text
+    assert not job.sync(tmp_path / "source")
+    assert shown(job.md, job.md.lookup("synod.run:fork").id) == {"loss": [1, 2]}
 
 
 def test_a_deletion_names_the_forks_and_a_backup_has_their_beginnings(job, tmp_path):
