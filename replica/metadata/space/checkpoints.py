@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from fnmatch import fnmatchcase
 from itertools import pairwise
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -16,9 +16,10 @@ from replica.metadata.assets.file_tree import to_layer
 from replica.metadata.assets.ordering import sort_outputs
 from replica.metadata.attempts.cut_off import split_cut_off
 from replica.metadata.attempts.records import read_attempts, with_creator
+from replica.metadata.attempts.stray_values import StrayValues, is_unaligned, read_stray_values
 from replica.metadata.attempts.version_metrics import VersionMetrics
 from replica.metadata.backend import Backend
-from replica.metadata.errors import InvalidValue
+from replica.metadata.errors import InvalidValue, logger
 from replica.metadata.lifecycle.legacy import guess_output_orders, guess_restored_outputs
 from replica.metadata.model import (
     DETAILS_PROPERTY,
@@ -33,6 +34,13 @@ from replica.metadata.model import (
 )
 from replica.metadata.storage.file_paths import enclosing_paths
 from replica.metadata.storage.keys import EdgeCode
+
+_STRAY_WARNING: Final = (
+    "run {run}: a version of {model!r} has no {name!r} of its own, and values that were logged after it belong to no "
+    "version. A version gets no value from a later attempt or another process. keep_best= spares the one that the best "
+    "value follows, but keep= may still purge the best one. Score a version with md.log_metrics(version, ...), or "
+    "validate first and pass metrics= to log_model"
+)
 
 
 class Retention(NamedTuple):
@@ -57,7 +65,7 @@ async def select_pruned(backend: Backend, run: int, retention: Retention, revisi
     if len(outputs) <= (0 if purge_cut_off else keep):
         return []
     current, cut_off = await _read_cut_off(backend, run, outputs, revision)
-    ids = await read_superseded(backend, current, keep, pattern, revision, keep_best=keep_best)
+    ids = await read_superseded(backend, run, current, retention, revision)
     for own in cut_off.values():
         if purge_cut_off:
             # Without a pattern, a file that the run has only once, such as a report, is not known to be a checkpoint.
@@ -65,7 +73,7 @@ async def select_pruned(backend: Backend, run: int, retention: Retention, revisi
             ids += [output.id for output in own if output.id in repeated]
         else:
             with suppress(InvalidValue):  # another training, which has not logged the metric, keeps all
-                ids += await read_superseded(backend, own, keep, pattern, revision, keep_best=keep_best)
+                ids += await read_superseded(backend, run, own, retention, revision)
     return ids
 
 
@@ -91,12 +99,12 @@ async def _read_cut_off(
 
 async def read_superseded(
     backend: Backend,
+    run: int,
     outputs: Sequence[Artifact],
-    keep: int,
-    pattern: str | None,
+    retention: Retention,
     revision: int,
     *,
-    keep_best: Mapping[str, Best] | None = None,
+    warn: Callable[[str], object] = logger.warning,
 ) -> list[int]:
     """Like `superseded`, without the best version of each model by each metric of ``keep_best``.
 
@@ -104,23 +112,37 @@ async def read_superseded(
         InvalidValue: versions would be purged although none of them has such a metric, as when it is misspelled.
     """
     ids: list[int] = []
-    for series in _series(outputs, pattern):
+    for series in _series(outputs, retention.pattern):
         restored = [] if _has_positions(series) else await guess_restored_outputs(backend.db, series, revision)
-        older = _superseded_in(series, keep, pattern, restored)
-        if older and keep_best and series[0].asset:
-            versions = await VersionMetrics(backend).complete(series, revision, keep_best)
-            metrics, properties = [each.metrics for each in versions], [each.custom for each in versions]
-            for metric, direction in keep_best.items():
-                if not any(metric in own for own in metrics):
+        older = _superseded_in(series, retention.keep, retention.pattern, restored)
+        if older and retention.keep_best and series[0].asset:
+            model = asset_name_of(series[0])
+            versions = await VersionMetrics(backend).complete(series, revision, retention.keep_best)
+            copies = [each if stored.metrics else stored for stored, each in zip(series, versions, strict=True)]
+            # The values of purged versions look stray too, so only the versions after the last of those can tell.
+            purged = [int(each.version) for each in outputs if each.state == PURGED and each.asset == series[0].asset]
+            expired = {each.id for each in series if each.id in older and int(each.version) > max(purged, default=0)}
+            for metric, direction in retention.keep_best.items():
+                if not any(metric in each.metrics for each in versions):
                     raise InvalidValue(
-                        f"keep_best= names {metric!r}, but the run has no version of {asset_name_of(series[0])!r} with "
-                        "that metric, so none was purged"
+                        f"keep_best= names {metric!r}, but the run has no version of {model!r} with that metric, so "
+                        "none was purged"
                     )
-                spared = {versions[index].id for index in best_candidates(metrics, properties, metric, direction)}
-                spared |= _find_unranked(versions, metric)
+                strays = await read_stray_values(backend, run, copies, metric, direction, revision=revision)
+                if strays.doubtful & expired and not is_unaligned(versions[-1], metric):  # or its process has warned
+                    warn(_STRAY_WARNING.format(run=run, model=model, name=metric))
+                spared = _find_spared(versions, strays, metric, direction)
                 older = [identity for identity in older if identity not in spared]
         ids += older
     return ids
+
+
+def _find_spared(versions: Sequence[Artifact], strays: StrayValues, name: str, direction: Best) -> set[int | None]:
+    """Return the ids of the versions that may be the best by a metric."""
+    metrics, properties = [each.metrics for each in versions], [each.custom for each in versions]
+    waiting = [each.id in strays.waiting for each in versions]
+    candidates = best_candidates(metrics, properties, waiting, name, direction)
+    return {strays.best, *_find_unranked(versions, name), *(versions[index].id for index in candidates)}
 
 
 def _find_unranked(versions: Sequence[Artifact], name: str) -> set[int]:
@@ -128,18 +150,24 @@ def _find_unranked(versions: Sequence[Artifact], name: str) -> set[int]:
     return {
         version.id
         for version, following in pairwise(versions)
-        if name in version.custom.get(UNALIGNED_PROPERTY, ())
+        if is_unaligned(version, name)
         and (version.position and version.position.spool) != (following.position and following.position.spool)
     }
 
 
 def best_candidates(
-    metrics: Sequence[Mapping[str, float]], properties: Sequence[Mapping[str, Any]], name: str, direction: Best
+    metrics: Sequence[Mapping[str, float]],
+    properties: Sequence[Mapping[str, Any]],
+    waiting: Sequence[bool],
+    name: str,
+    direction: Best,
 ) -> list[int]:
     """Return the index of the best checkpoint, and those of others that may be the best (`tracking.saved_versions`)."""
     best = best_index(metrics, name, direction)
     validated = [{**own, **each.get(VALIDATED_PROPERTY, {})} for own, each in zip(metrics, properties, strict=True)]
-    candidates = {best, best_index(validated, name, direction)}
+    # A checkpoint that is still waiting for its own value must not displace the best of those that have theirs.
+    measured = [{} if is_waiting else own for own, is_waiting in zip(metrics, waiting, strict=True)]
+    candidates = {best, best_index(validated, name, direction), best_index(measured, name, direction)}
     unaligned = properties[best].get(UNALIGNED_PROPERTY)
     if best > 0 and isinstance(unaligned, list) and name in unaligned:
         candidates.add(best - 1)

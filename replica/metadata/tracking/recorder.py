@@ -401,15 +401,8 @@ class Recorder:
             step = stated
         checkpoint = msgspec.structs.replace(self._checkpoint(step, metrics, directions), is_best=best)
         external_id = f"m-{uuid.uuid4().hex}"
-        for_retention = self._saved.add(
-            name,
-            external_id,
-            checkpoint,
-            keep=0 if keep is None else validate_retention(keep, None),
-            given=metrics,
-            logged=self._last_values,
-            last=self._last_points,
-        )
+        kept = 0 if keep is None else validate_retention(keep, None)
+        for_retention = self._saved.add(name, external_id, checkpoint, keep=kept, given=metrics)
         if UNALIGNED_PROPERTY in for_retention:
             self.log.require_format(LATER_VALUES_FORMAT)
         properties = properties | for_retention
@@ -571,6 +564,7 @@ class Recorder:
         if self._closed:
             return
         self._closed = self.ended = True
+        self._saved.close()
         self.files.close()
         left = [log for log in self.logs if (self.files if log is self.files.log else not uploaded)]
         saved = all([log.persist() for log in left])  # noqa: C419 - each one is to be flushed

@@ -1,17 +1,20 @@
 """What a process remembers of the versions that it has saved, to match the values that it logs afterwards. No I/O.
 
 A version starts with a copy of the process's last values. In a loop that saves and then validates, that copy has the
-previous epoch's loss. Only the process knows which came first, the save or the value, so it records that here:
+previous epoch's loss. Only the process knows which came first, the save or the value, so it records that here.
 
-- A value at exactly a version's step is that version's, unless the caller gave one. Once it has such a value, that is
-  final when the process logs at another step or saves again: the next fold or trial counts the same steps again.
-- A ``keep_best`` metric that follows its save at another step is *unaligned*: a version's copy may then describe the
-  version before it, and retention spares both.
-- "Validate 0, save 1, validate 1" may be a loop that saves at ``epoch + 1``, or a check before a loop that saves first.
-  The later value counts, but a version also records the earlier one, and retention spares the best by either.
+A version has its *own* value of a metric if the caller gave one, or if one is logged at exactly its step. The latter is
+final when the process logs at another step or saves again: the next fold or trial counts the same steps again. Until it
+has its own value, a version is *waiting*. A value that no version gets by its step is *stray*.
 
-In three cases retention cannot spare the best, so the process warns: a validation arrives after ``keep`` newer saves, a
-version is saved at an earlier step than the validation right before it, or validations and saves never leave one step.
+Retention rests on one rule: **a stray value may belong to any version that is waiting.** If there are both, the metric
+is *unaligned*: the process warns at its next save, before that purges anything, and retention spares both candidates.
+Either alone is harmless, as when a job saves more often than it validates, or the reverse. The one exception is a loop
+that *validates first*, where every save has come right after a value: that is how people log validation by epoch and
+training by batch. `attempts.stray_values` applies the rule to the values of other processes.
+
+A step can also mislead, and the process then warns as the value arrives: the version has already left the newest
+``keep``, or was saved right after another value, as in "validate 0, save 1, validate 1".
 """
 
 from __future__ import annotations
@@ -23,8 +26,8 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from replica.metadata.model import UNALIGNED_PROPERTY, VALIDATED_PROPERTY
-from replica.metadata.tracking.spooling.records import Checkpoint, Points
+from replica.metadata.model import BORROWED_PROPERTY, UNALIGNED_PROPERTY, VALIDATED_PROPERTY
+from replica.metadata.tracking.spooling.records import Checkpoint
 
 MODEL_METRICS_MAX: Final = 128
 
@@ -34,6 +37,30 @@ STEPS_MAX: Final = 1000
 _Step: TypeAlias = tuple[int | None, bool]
 """A step, and whether it counts from the attempt's first."""
 
+_WARNINGS: Final = {
+    "unaligned": (
+        "{name!r} is logged at a step where no version of {model!r} gets it, and a version has no value from its own "
+        "step, so it may have another's. keep_best= spares both candidates, the version with the best value and the "
+        "one before it, but keep= may still purge the best one. Give log_model and log the same step=, or validate "
+        "first and pass metrics= to log_model"
+    ),
+    "ambiguous": (
+        "{name!r} is logged right before a version of {model!r} is saved, and again at that version's step. The "
+        "version gets the later value, which may be the next one's. keep_best= spares both candidates. To rank them "
+        "rightly, give log_model the step= of its own validation, or pass metrics= to log_model"
+    ),
+    "repeated": (
+        "{name!r} is logged again at the step of the previous version of {model!r}, which gets that value. If it is "
+        "the next version's, keep= may purge the best one. Give each version a step= of its own, or pass metrics= to "
+        "log_model"
+    ),
+    "lagging": (
+        "{name!r} arrives for the version of {model!r} at step {step} only after newer ones were saved, so keep= may "
+        "have purged that version already, even if it is the best. To keep each version until it is validated, pass "
+        "keep={keep} or more to log_model"
+    ),
+}
+
 
 class FinalMetrics(dict[str, Any]):
     """A version's metrics from a framework's logger, which has collected all that were measured on those weights.
@@ -42,117 +69,187 @@ class FinalMetrics(dict[str, Any]):
     """
 
 
+class _Calls:
+    """The order of a process's calls of ``log``."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self.last: dict[str, tuple[_Step, int]] = {}
+        """The step of each metric's last value, and the number of that call."""
+        self.first_names: Collection[str] = ()
+        self.step: _Step | None = None
+        self.reached_by = 0
+        """The step of the last call, and the number of the call with which the process reached it."""
+        self.period = 0
+        """Counts the saves and the changes of `step`."""
+
+    def add(self, step: _Step, names: Collection[str]) -> None:
+        """Add the next call."""
+        self.count += 1
+        self.last.update(dict.fromkeys(names, (step, self.count)))
+        if step != self.step:
+            self.step, self.reached_by = step, self.count
+            self.period += 1
+            self.first_names = self.first_names or names
+
+    def is_at_current_step(self, name: str) -> bool:
+        """Return True if a metric was logged since the process reached its step."""
+        return name in self.last and self.last[name][1] >= self.reached_by
+
+
 class _Save(msgspec.Struct, kw_only=True):
     external_id: str
     number: int
     step: _Step
     metrics: dict[str, float]
+    """Empty for a save at an earlier step than the last call. Readers look up its values in the curves."""
     keep: int
     keep_best: Collection[str]
     open_names: Collection[str] | None
     """The metrics that it may still receive; None for all."""
     measured: dict[str, int]
-    """The metrics whose values were logged at its own step, each with the `SavedVersions._period` of that call."""
-    validated: dict[str, float]
-    """The ``keep_best`` values that were logged right before it at another step, if the model's first save had them."""
-    logged_before: Collection[str]
-    """The metrics that the process had logged by then."""
-    last_before: Collection[str]
-    first_after: Collection[str] | None = None
-    """The metrics of the calls of ``log`` right before it and right after it."""
+    """The metrics whose values were logged at its own step, each with the `_Calls.period` of that call."""
+    waiting: set[str]
+    """The ``keep_best`` metrics of which it does not have its own value."""
+    follows: set[str]
+    """The ``keep_best`` metrics that were logged right before it."""
+    assumed: dict[str, bool]
+    """Those of them that it has only by that order, each with whether nothing at another step came between."""
 
 
 class _Series:
     """The saves of one model."""
 
-    def __init__(self, first: _Save) -> None:
-        self.first = self.newest = first
-        self.by_step = {first.step: [first]}
+    def __init__(self, model: str, calls: _Calls, warn: Callable[..., None]) -> None:
+        self._model, self._calls, self._warn = model, calls, warn
+        self.newest: _Save | None = None
+        self.by_step: dict[_Step, list[_Save]] = {}
         self.unaligned: set[str] = set()
-        self._steps: dict[str, _Step] = {}
-        """The last step of each metric that was logged since the newest save."""
-        self._first_steps: dict[str, _Step] = {}
-        """The first step since then, of that save's ``keep_best`` metrics."""
+        self._saved_after = 0
+        """The number of the last call before the newest save."""
+        self._opened_by, self._first_names = 1, calls.first_names
+        """The number and the metrics of the first call since then that has not validated a version."""
+        self._strays: dict[str, set[_Step]] = {}
+        """Up to two steps of each ``keep_best`` metric's stray values since then. One may be the next save's."""
+        self.out_of_order: set[str] = set()
+        """The ``keep_best`` metrics that are not always validated first."""
+        self._paces: dict[str, tuple[tuple[int, int], tuple[int, int]]] = {}
+        """For each of them, its step and that of the save: at the first save that had both, and at the last."""
         self._open_from: dict[str, int] = {}
         """For each metric, the number of the oldest save that may still receive it."""
 
-    def match(self, step: _Step, values: Mapping[str, float], period: int) -> list[tuple[_Save, list[str]]]:
+    def match(self, step: _Step, values: Mapping[str, float]) -> list[tuple[_Save, list[str]]]:
         """Give the saves at a step their values, and return them with the names."""
-        self._steps.update(dict.fromkeys(values, step))
-        for name in self.newest.keep_best:
-            if name in values:
-                self._first_steps.setdefault(name, step)
-        if self.newest.first_after is None:
-            self.newest.first_after = values
-        matches = []
+        assert self.newest is not None
+        matches, placed = [], set()
         for save in self.by_step.get(step, ()):
-            names = []
-            for name, value in values.items():
-                if self._accepts(save, name) and save.measured.setdefault(name, period) == period:
-                    save.metrics[name] = value
-                    names.append(name)
-            if names:
+            names = [name for name, value in values.items() if self._give(save, name, value)]
+            placed.update(names)
+            if names and save.metrics:
                 matches.append((save, names))
+        for name in self.newest.keep_best:
+            if name in values and name not in placed and len(steps := self._strays.setdefault(name, set())) < 2:
+                steps.add(step)
+        if self._calls.count == self._opened_by:
+            if placed.isdisjoint(self.newest.keep_best):
+                self._first_names = values
+            else:
+                self._opened_by += 1
         return matches
 
-    def find_lagging(self, step: _Step, values: Collection[str]) -> dict[str, int]:
-        """Return the ``keep_best`` metrics that arrive too late for the save at a step, each with its lag in saves.
-
-        Call it before `match`. A save without a copy receives no values, but readers look them up at its step.
-        """
-        if step not in self.by_step:
-            return {}
-        save = self.by_step[step][-1]
-        lag = self.newest.number - save.number
-        if lag < self.newest.keep:
-            return {}
-        awaited = [name for name in self.newest.keep_best if name in values and name not in save.measured]
+    def _give(self, save: _Save, name: str, value: float) -> bool:
+        """Give a save a value from its step, and return True, unless it does not take it."""
+        assert self.newest is not None
+        period = self._calls.period
+        if not self._accepts(save, name) or save.measured.setdefault(name, period) != period:
+            return False
         if save.metrics:
-            return {name: lag for name in awaited if self._accepts(save, name)}
-        return {name: lag for name in awaited if save.number >= self._open_from.get(name, 0)}
-
-    def find_repeated(self, step: _Step, period: int) -> list[str]:
-        """Return the ``keep_best`` metrics of "validate, first save, validate" at the step of this second save."""
-        first = self.first
-        if self.newest is not first or first.step != step or first.open_names is not None:
-            return []
-        return [name for name in first.logged_before if name in self._steps and first.measured.get(name) == period]
+            save.metrics[name] = value
+        # Of "validate, log, save, validate", the later value is plainly the save's.
+        if name in save.assumed and (save.assumed[name] or self._calls.count > self._saved_after + 1):
+            self._warn("ambiguous", self._model, name)
+        if name in save.waiting and (lag := self.newest.number - save.number) >= self.newest.keep > 0:
+            self._warn("lagging", self._model, name, step=save.step[0], keep=lag + 1)
+            self.unaligned.add(name)
+        save.waiting.discard(name)
+        return True
 
     def _accepts(self, save: _Save, name: str) -> bool:
+        assert self.newest is not None
         if save.open_names is not None and name not in save.open_names:
             return False
         if save.number < self._open_from.get(name, 0) and save.step != self.newest.step:
-            return False
+            return self._counts_same_steps(name)
         return name in save.metrics or name in save.keep_best or len(save.metrics) < MODEL_METRICS_MAX
 
-    def find_unaligned(self, save: _Save) -> list[str]:
-        """Return the ``keep_best`` metrics that look like the validation of the previous save, at another step."""
-        previous, found = self.newest, []
-        for name in save.keep_best:
-            step = self._first_steps.get(name)
-            if step is None or step in self.by_step:
-                continue
-            follows_save = name in (previous.first_after or ())
-            is_at_this_save = self._steps[name] == save.step
-            if name not in previous.logged_before:
-                # Of "save 400, train, validate 500, save 500", the value is plainly the second save's.
-                is_unaligned = follows_save or not is_at_this_save
-            else:
-                # A check before the training has logged it first. Then "train, save, validate" still shows the order.
-                is_unaligned = follows_save and not is_at_this_save and name not in previous.last_before
-            if is_unaligned:
-                found.append(name)
-        return found
+    def _counts_same_steps(self, name: str) -> bool:
+        """Return True if a ``keep_best`` metric keeps pace with the saves. An epoch has at least two batches."""
+        (first, first_saved), (last, last_saved) = self._paces.get(name, ((0, 0), (0, 0)))
+        return 2 * (last - first) > last_saved - first_saved > 0
 
-    def add(self, save: _Save) -> None:
-        """Add the next save."""
+    def _follows(self, name: str) -> bool:
+        """Return True if a metric was logged since the newest save, and the training has not gone on after that.
+
+        What a loop logs first after a save is taken for its training. So "train, validate, log the learning rate" ends
+        with the validation, but neither "train, validate, train" nor "validate, train" does.
+        """
+        last = self._calls.last
+        if name not in last or last[name][1] <= self._saved_after:
+            return False
+        step, call = last[name]
+        if call <= self._opened_by:
+            return call == self._calls.count
+        return not all(last[each][1] > call and last[each][0] != step for each in self._first_names)
+
+    def add(self, save: _Save, names: Collection[str]) -> None:
+        """Add the next save, and apply the rule to those of its ``keep_best`` metrics that the caller has not given."""
+        calls, previous = self._calls, self.newest
+        for name in names:
+            self._place_last_value(save, name)
+        if previous is not None and previous.step == save.step:
+            for name in save.follows & previous.follows:
+                if previous.measured.get(name) == calls.period - 1:  # "validate, save, validate, save" at one step
+                    self._warn("repeated", self._model, name)
         self.by_step.setdefault(save.step, []).append(save)
         # A metric that is logged where nothing was saved may count epochs while the versions count batches. Its
         # epoch 99 must not reach the version of batch 99.
-        self._open_from |= {name: save.number for name, step in self._steps.items() if step not in self.by_step}
-        self.newest, self._steps, self._first_steps = save, {}, {}
+        for name, (step, call) in calls.last.copy().items() if previous else ():
+            if call > self._saved_after and step not in self.by_step:
+                self._open_from[name] = save.number
+        self.newest, self._strays = save, {}
+        self._saved_after, self._opened_by = calls.count, calls.count + 1
         if len(self.by_step) > STEPS_MAX:
             del self.by_step[next(iter(self.by_step))]
+
+    def _place_last_value(self, save: _Save, name: str) -> None:
+        """Decide what a metric's last value is to a new save, and apply the rule."""
+        calls, (saved_at, _) = self._calls, save.step
+        step, call = calls.last.get(name, ((None, False), 0))
+        strays = self._strays.setdefault(name, {step} if call and self.newest is None else set())
+        is_too_late = False
+        if step[0] is not None and saved_at is not None:
+            is_too_late = not save.metrics and step[0] > saved_at
+            pace = step[0], saved_at
+            self._paces[name] = self._paces.get(name, (pace,))[0], pace
+        if save.open_names is None and not is_too_late and self._follows(name):
+            save.follows.add(name)
+            if step == save.step:
+                save.waiting.discard(name)
+            elif save.step != calls.step and (step in strays or (self.newest and name in self.newest.assumed)):
+                save.assumed[name] = calls.is_at_current_step(name)
+        else:
+            self.out_of_order.add(name)
+        strays.discard(save.step)
+        # The new save has the last value anyway, unless readers will look it up in the curve and stop before its step.
+        self.check(name, is_waiting=is_too_late)
+
+    def check(self, name: str, *, is_waiting: bool = False) -> None:
+        """Warn if a stray value since the newest save may belong to a version that is waiting."""
+        if name in self.unaligned or name not in self.out_of_order or not self._strays.get(name):
+            return
+        if is_waiting or any(name in save.waiting for saves in self.by_step.copy().values() for save in saves):
+            self.unaligned.add(name)
+            self._warn("unaligned", self._model, name)
 
 
 class SavedVersions:
@@ -160,133 +257,81 @@ class SavedVersions:
 
     def __init__(self, warn_once: Callable[[str, str], None]) -> None:
         self._warn_once = warn_once
+        self._warnings: list[tuple[str, str]] = []
+        self._calls = _Calls()
         self._series: dict[str, _Series] = {}
         self._lock = threading.RLock()  # a signal handler may log
-        self._step: _Step | None = None
-        self._names: set[str] = set()
-        """The step of the last call of ``log``, and the metrics that were logged since the process reached it."""
-        self._period = 0
-        """Counts the saves and the changes of `_step`."""
         self.decides_retention = False
         """A version has received a value of one of its ``keep_best`` metrics."""
 
+    def _warn(self, kind: str, model: str, name: str, **details: object) -> None:
+        self._warnings.append((f"{kind} {model!r} {name!r}", _WARNINGS[kind].format(model=model, name=name, **details)))
+
+    def _log_warnings(self) -> None:
+        """Log the warnings so far. Call it without the lock, since a handler may wait for a thread that logs."""
+        warnings, self._warnings = self._warnings, []
+        for topic, text in warnings:
+            self._warn_once(topic, text)
+
     def add(
-        self,
-        model: str,
-        external_id: str,
-        checkpoint: Checkpoint,
-        *,
-        keep: int,
-        given: Mapping[str, Any] | None,
-        logged: Collection[str],
-        last: Points | None,
+        self, model: str, external_id: str, checkpoint: Checkpoint, *, keep: int, given: Mapping[str, Any] | None
     ) -> dict[str, Any]:
-        """Note a save, with the caller's metrics and those ``logged`` so far. Returns properties for retention."""
-        has_own_metrics = given is not None
-        open_names: Collection[str] | None = None
-        if not checkpoint.metrics:
-            open_names = ()  # readers look up its values in the curves, and would stop if it had a copy of one
-        elif isinstance(given, FinalMetrics):
-            open_names = ()
-        elif has_own_metrics:
-            open_names = checkpoint.keep_best.keys() - checkpoint.metrics.keys()
-        if not (checkpoint.metrics or has_own_metrics):
-            self._warn_of_earlier_step(model, checkpoint)
+        """Note a save, with the caller's metrics. Returns the properties that retention needs."""
+        calls, step, metrics = self._calls, (checkpoint.step, checkpoint.relative), checkpoint.metrics
+        names = list(checkpoint.keep_best)
+        if given is not None:
+            names = [] if isinstance(given, FinalMetrics) else [name for name in names if name not in metrics]
         with self._lock:
-            series, step = self._series.get(model), (checkpoint.step, checkpoint.relative)
-            measured = self._names.intersection(checkpoint.metrics) if step == self._step else set()
-            repeated = [] if series is None else series.find_repeated(step, self._period)
-            self._period += 1
+            series = self._series.get(model) or _Series(model, calls, self._warn)
+            calls.period += 1
             save = _Save(
                 external_id=external_id,
-                number=0 if series is None else series.newest.number + 1,
+                number=0 if series.newest is None else series.newest.number + 1,
                 step=step,
-                metrics=dict(checkpoint.metrics),
+                metrics=dict(metrics),
                 keep=keep,
                 keep_best=checkpoint.keep_best,
-                open_names=open_names,
-                measured=dict.fromkeys(measured, self._period),
-                validated={} if has_own_metrics else self._find_validated(checkpoint, series),
-                logged_before=[name for name in checkpoint.keep_best if name in logged],
-                last_before=() if last is None else last.values,
+                open_names=None if given is None else names,
+                measured={
+                    name: calls.period for name in metrics if step == calls.step and calls.is_at_current_step(name)
+                },
+                waiting=set(names),
+                follows=set(),
+                assumed={},
             )
-            properties: dict[str, Any] = {VALIDATED_PROPERTY: save.validated} if save.validated else {}
-            if series is None:
-                self._series[model] = _Series(save)
-                return properties
-            if not has_own_metrics:
-                series.unaligned.update(series.find_unaligned(save))
-            series.add(save)
-            unaligned = [] if has_own_metrics else sorted(series.unaligned.intersection(checkpoint.keep_best))
-        for name in repeated:
-            self._warn_once(
-                f"repeated {model!r} {name!r}",
-                f"{name!r} is logged again at the step of the previous version of {model!r}, which gets that value. If "
-                "it is the next version's, keep= may purge the best one. Give each version a step= of its own, or pass "
-                "metrics= to log_model",
-            )
-        for name in unaligned:
-            self._warn_once(
-                f"unaligned {model!r} {name!r}",
-                f"{name!r} is logged after a version of {model!r} is saved, and at another step, so each version may "
-                "have the value of the one before it. keep_best= spares both candidates. To rank them rightly, give "
-                "log_model and log the same step=, or validate first and pass metrics= to log_model",
-            )
-        return properties | {UNALIGNED_PROPERTY: unaligned} if unaligned else properties
-
-    def _warn_of_earlier_step(self, model: str, checkpoint: Checkpoint) -> None:
-        """Warn if a save has no copy of the validation right before it, because that has a later step."""
-        for name in checkpoint.keep_best:
-            if name in self._names:
-                self._warn_once(
-                    f"earlier step {model!r} {name!r}",
-                    f"a version of {model!r} is saved at step {checkpoint.step}, right after {name!r} was logged at a "
-                    "later step. The version does not get that value, so keep= may purge the best one. If the value is "
-                    "this version's, give log_model and log the same step=, or pass metrics= to log_model",
-                )
-
-    def _find_validated(self, checkpoint: Checkpoint, series: _Series | None) -> dict[str, float]:
-        """Return `_Save.validated` for the next save."""
-        if (checkpoint.step, checkpoint.relative) == self._step:
-            return {}
-        names = self._names.intersection(checkpoint.keep_best if series is None else series.first.validated)
-        return {name: value for name, value in checkpoint.metrics.items() if name in names and math.isfinite(value)}
+            series.add(save, names)
+            self._series[model] = series
+            finite = {name: value for name, value in metrics.items() if math.isfinite(value)}
+            properties = {
+                BORROWED_PROPERTY: {name: finite.get(name) for name in save.waiting & series.out_of_order},
+                UNALIGNED_PROPERTY: sorted(series.unaligned.intersection(names)),
+                VALIDATED_PROPERTY: {name: finite[name] for name in save.assumed if name in finite},
+            }
+        self._log_warnings()
+        return {name: value for name, value in properties.items() if value}
 
     def match(self, step: int, relative: bool, values: Mapping[str, float]) -> dict[str, list[str]] | None:
         """Return the names of those values that belong to saved versions, by external id; usually None."""
-        if (at := (step, relative)) == self._step:
-            self._names.update(values)
-        else:
-            self._step, self._names = at, set(values)
-            self._period += 1
+        self._calls.add(at := (step, relative), values)
         if not self._series:
             return None
         matched = {}
-        ambiguous: list[tuple[str, str]] = []
-        lagging: list[tuple[str, str, int]] = []
         with self._lock:
-            for model, series in self._series.items():
-                for name, lag in series.find_lagging(at, values).items():
-                    lagging.append((model, name, lag))
-                for save, names in series.match(at, values, self._period):
+            for series in self._series.values():
+                for save, names in series.match(at, values):
                     matched[save.external_id] = names
                     self.decides_retention |= any(name in save.keep_best for name in names)
-                    ambiguous += [(model, name) for name in names if name in save.validated]
-        for model, name in ambiguous:
-            self._warn_once(
-                f"unaligned {model!r} {name!r}",
-                f"{name!r} is logged right before a version of {model!r} is saved, and again at that version's step. "
-                "The version gets the later value, which may be the next one's. keep_best= spares both candidates. To "
-                "rank them rightly, give log_model the step= of its own validation, or pass metrics= to log_model",
-            )
-        for model, name, lag in lagging:
-            self._warn_once(
-                f"lagging {model!r} {name!r}",
-                f"{name!r} arrives for the version of {model!r} at step {step} only after newer ones were saved, so "
-                "keep= may have purged that version already, even if it is the best. To keep each version until it is "
-                f"validated, pass keep={lag + 1} or more to log_model",
-            )
+        if self._warnings:
+            self._log_warnings()
         return matched or None
+
+    def close(self) -> None:
+        """Apply the rule to the values that no save has followed."""
+        # No lock: a signal handler that waits for the run's end may have interrupted the thread that holds it.
+        for series in self._series.copy().values():
+            for name in series.out_of_order.copy():
+                series.check(name)
+        self._log_warnings()
 
     def current_metrics(self, model: str) -> dict[str, dict[str, float]]:
         """Return the metrics that a model's versions have by now, by external id."""

@@ -14,6 +14,7 @@ from typing import Any, Final, TypeAlias
 from weakref import WeakSet
 
 from replica.client.errors import Unavailable
+from replica.metadata.attempts.stray_values import is_borrowed
 from replica.metadata.lifecycle.records import MEDIA_FORMAT, RETENTION_FORMAT
 from replica.metadata.space.checkpoints import best_candidates, checkpoint_directory
 from replica.metadata.tracking.artifacts.file_copies import FileCopies
@@ -178,7 +179,8 @@ class FileQueue:
         properties = [file.record.properties for file in series]
         for name, direction in newest.checkpoint.keep_best.items():
             spared += [file for file, own in zip(series, metrics, strict=True) if name not in own]
-            spared += [series[index] for index in best_candidates(metrics, properties, name, direction)]
+            waiting = [is_borrowed(own, each, name) for own, each in zip(metrics, properties, strict=True)]
+            spared += [series[index] for index in best_candidates(metrics, properties, waiting, name, direction)]
         moved: set[str] = set()
         for age, file in enumerate(reversed(series)):
             is_stuck = self._files[file].background and (self.outage or file.error) and file is not self._in_flight

@@ -28,6 +28,7 @@ from replica.metadata.space.checkpoints import best_index
 from replica.metadata.storage.keys import EdgeCode
 from replica.metadata.storage.pin_records import PointerName
 from replica.metadata.storage.transaction import TransactionBuilder
+from replica.metadata.tracking.settings import logger
 from replica.metadata.tracking.spooling.records import LoggedFile
 
 LATE_MS: Final = 5000
@@ -44,6 +45,13 @@ class RunOutputs(msgspec.Struct):
     """For each alias that was not moved, the external id of the last model that was logged with it."""
     has_notes: bool = False
     """Values that follow their version have been uploaded. Otherwise no transaction looks for their notes."""
+    warned: set[str] = set()
+
+    def warn_once(self, text: str) -> None:
+        """Log a warning of retention, unless it was logged before."""
+        if text not in self.warned:
+            self.warned.add(text)
+            logger.warning("%s", text)
 
 
 class OutputRegistrar:

@@ -64,7 +64,7 @@ from replica.metadata.model import (
 )
 from replica.metadata.objects import staging
 from replica.metadata.objects.params import put_params, write_params
-from replica.metadata.space.checkpoints import read_superseded, without_cut_off
+from replica.metadata.space.checkpoints import Retention, read_superseded, without_cut_off
 from replica.metadata.space.deleter import default_policy, delete_selection
 from replica.metadata.space.planner import Scope
 from replica.metadata.space.reports import REASONS
@@ -523,9 +523,8 @@ class Uploader:
             outputs = await backend.reader.neighbours(run, EdgeCode.OUTPUTS, revision, Artifact)
             own = [output for output in outputs if bool(output.asset) == record.model]
             own = await without_cut_off(backend, run, own, revision)
-            ids = await read_superseded(
-                backend, own, record.keep, record.pattern, revision, keep_best=record.checkpoint.keep_best
-            )
+            retention = Retention(record.keep, record.pattern, record.checkpoint.keep_best)
+            ids = await read_superseded(backend, run, own, retention, revision, warn=self._shared.warn_once)
             protected = {output.id for output in own if self._outputs.is_protected(output)}
             return [identity for identity in ids if identity not in protected]
 

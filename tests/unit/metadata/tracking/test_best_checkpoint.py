@@ -8,6 +8,7 @@ from click.testing import CliRunner
 import synod
 from replica.cli.md.group import md as md_command
 from replica.metadata.tracking.artifacts.files import StorageUnreachable
+from tests.unit.metadata.tracking.test_checkpoint_order import next_millisecond
 from tests.unit.metadata.tracking.test_requeue import PREEMPTED, job, local_store  # noqa: F401 - fixtures
 
 # ruff: noqa: F811
@@ -95,6 +96,22 @@ def test_at_other_steps_the_last_version_before_a_requeue_stays(job, save):
             run.log({"val": loss})
         run.finish(PREEMPTED)
     assert contents(job) == [0.1, 0.5, 0.6, 0.7]
+
+
+@pytest.mark.parametrize("validator", ["another rank", "an evaluation job"])
+def test_the_best_by_the_values_of_another_process_stays_with_one_warning(job, save, caplog, validator):
+    run = job.start(rank=0, attempt="first")
+    run.log({"val": 5.0}, step=0)
+    other = job.start(rank=1, attempt="first") if validator == "another rank" else synod.get_run(run.id, **where(job))
+    for step, loss in enumerate(LOSSES, 1):
+        run.log({"train": step}, step=step)
+        save(run, step, **BEST)
+        next_millisecond()
+        other.log({"val": loss}, step=step)
+        if validator == "another rank":
+            other.flush()
+    assert contents(job) == [1, 2, 4]  # the first has the best value of its own process
+    assert caplog.text.count("from a later attempt or another process") == 1
 
 
 def test_validation_by_epoch_does_not_reach_the_version_of_that_batch(job, save, caplog):

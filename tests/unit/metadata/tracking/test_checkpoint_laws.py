@@ -1,6 +1,7 @@
 """Laws of retention and deletion, over trainings and families of runs that are generated from seeds."""
 
 import random
+from ast import literal_eval
 
 import pytest
 
@@ -86,6 +87,163 @@ def test_at_other_steps_the_best_is_never_purged_without_a_warning(job, save, ca
                 run.log({"val": loss}, step=validated_at)
     assert not job.sync()
     assert training.best in contents(job) or "metrics= to log_model" in caplog.text
+
+
+def play(job, save, caplog, calls, *, keep=1, offline=()):
+    """Make the calls of a job, and assert that its best checkpoint is kept, or that a warning came in time.
+
+    A call is ``(METRIC, step)``, ``("save", step)``, ``("resume",)``, or ``("val", step, loss, checkpoint)``, which
+    ends with the number of the checkpoint that it has measured, or None. In time is before the purge. Nothing can tell
+    that a checkpoint will be validated after its purge, so then a warning by the end will do. Returns the warnings.
+    """
+    options = {"keep": keep, "keep_best": {"val": "min"}}
+    measured = [call for call in calls if call[0] == "val" and call[3] is not None]
+    best = min(measured, key=lambda call: call[2])
+    saves, attempts, is_validated = 0, 0, False
+
+    def warnings():
+        return [each for each in caplog.messages if "to log_model" in each]
+
+    def is_safe():
+        return warnings() or saves <= best[3] or best[3] in contents(job)
+
+    run, is_due = job.start(offline=0 in offline), True
+    for call in calls:
+        match call:
+            case ("resume",):
+                run.finish(PREEMPTED)
+                assert not job.sync()
+                attempts += 1
+                run = job.start(offline=attempts in offline)
+            case ("save", step):
+                save(run, saves, step=step, **options)
+                saves += 1
+                if attempts not in offline and is_due and not is_safe():
+                    assert not is_validated, calls
+                    is_due = False
+            case ("val", step, loss, _):
+                run.log({"val": loss}, step=step)
+                is_validated |= call is best
+            case (metric, step):
+                run.log({metric: 1.0}, step=step)
+    run.finish()
+    assert not job.sync()
+    assert is_safe(), calls
+    return warnings()
+
+
+def generate_calls(rng):
+    """Return the calls of a job that saves, validates, logs and is resumed in any order, and at any steps.
+
+    Some jobs make the very calls of a correct loop, but mean something else by them, which nothing could detect. So
+    that there is none here, training is logged first in each epoch, a validation has no other checkpoint's step, and
+    those that lag arrive in order.
+    """
+    losses = iter(rng.sample(range(1, 100), 40))
+    lags = rng.choice([[None], [0], [1], [2], [None, 0], [None, 0, 1, 2]])
+    elsewhere, extra, noise, resumes = (rng.choice([0, 0, 0.3, 1]) for _ in range(4))
+    calls, due = [], []
+
+    def any_step():
+        return 2 * rng.randrange(40) + 1  # saves have even steps
+
+    def add(*call):
+        calls.append(call)
+        if rng.random() < noise / 2:
+            calls.append(("lr", any_step()))
+
+    def validate(epoch):
+        add("val", any_step() if rng.random() < elsewhere else 10 * epoch + 10, next(losses), epoch)
+
+    if rng.random() < 0.5:
+        calls.append(("val", 0, next(losses), None))
+    for epoch in range(EPOCHS):
+        step, lag = 10 * epoch + 10, rng.choice(lags)
+        if rng.random() < extra:
+            calls += [("train", step - 5), ("val", step - 5, next(losses), None)]
+        add("train", step)
+        if lag is None:
+            validate(epoch)
+        elif epoch == 0 or rng.random() < 0.9:
+            due.append((epoch + lag, epoch))
+        add("save", step)
+        if is_resumed := rng.random() < resumes * 0.7:
+            calls.append(("resume",))
+        while due and due[0][0] <= epoch:
+            validate(due.pop(0)[1])
+        if not is_resumed and rng.random() < resumes * 0.3:
+            calls.append(("resume",))
+    for _, epoch in due:
+        validate(epoch)
+    return [*calls, ("train", 100), ("save", 100), ("train", 110), ("save", 110)]
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_in_any_order_the_best_is_kept_or_a_warning_comes_before_its_purge(job, save, caplog, seed):
+    rng = random.Random(seed)
+    offline = [attempt for attempt in range(EPOCHS) if rng.random() < 0.2]
+    play(job, save, caplog, generate_calls(rng), keep=rng.choice([1, 1, 2]), offline=offline)
+
+
+def parse_calls(text):
+    """Read calls such as ``train 1, save 1, val 1 0.5 0``."""
+    words = [call.split() for call in text.split(",")]
+    return [(name, *map(literal_eval, arguments)) for name, *arguments in words]
+
+
+ORDERS = {
+    "a later process validates at another step": (
+        "train 0, save 0, resume, val 1 5 0, train 2, save 2, resume, val 3 1 1, train 4, save 4, resume, "
+        "val 5 7 2, train 6, save 6"
+    ),
+    "a later process validates at the same step": (
+        "train 0, save 0, val 0 5 0, train 1, save 1, resume, val 1 1 1, train 2, save 2, val 2 7 2"
+    ),
+    "a metric that lags is also logged between saves": (
+        "train 2, val 1 9 None, save 2, train 4, val 3 5 None, save 4, train 6, val 5 8 None, save 6, "
+        "train 8, val 2 6 0, val 7 9 None, save 8, train 10, val 4 7 1, val 9 9 None, save 10, val 6 1 2"
+    ),
+    "a save at an earlier step follows another log": (
+        "val 0 5 0, save 0, val 10 1 1, lr 11, save 1, val 12 7 2, save 12"
+    ),
+    "a version starts with a better value than its own": (
+        "train 2, save 2, val 2 5 0, train 3, val 3 1 None, train 4, save 4, val 4 7 1"
+    ),
+    "a save without a copy is one step ahead": (
+        "train 10, val 0 5 0, lr 10, save 1, train 20, val 1 1 1, lr 20, save 2, train 30, val 2 7 2, lr 30, save 3"
+    ),
+}
+
+
+@pytest.mark.parametrize("order", ORDERS)
+def test_in_rare_orders_the_best_is_kept_or_a_warning_comes_before_its_purge(job, save, caplog, order):
+    play(job, save, caplog, parse_calls(ORDERS[order]))
+
+
+LOOPS = {
+    "validation by epoch, training by batch": "train {batch}, val {epoch} {loss} {epoch}, save {batch}",
+    "with a log before the save": "train {batch}, val {epoch} {loss} {epoch}, lr {batch}, save {batch}",
+    "with a validation between saves": (
+        "train {half}, val {half} 99 None, train {batch}, val {batch} {loss} {epoch}, save {batch}"
+    ),
+    "saves by epoch, training by batch": "train {batch}, save {epoch}, val {epoch} {loss} {epoch}",
+    "saves first, with a validation between saves": (
+        "train {half}, val {half} 99 None, train {batch}, save {batch}, val {batch} {loss} {epoch}"
+    ),
+}
+
+
+@pytest.mark.parametrize("loop", LOOPS)
+def test_a_correct_loop_gets_no_warning_and_keeps_only_the_best_and_the_last(job, save, caplog, loop):
+    training = Training(job, loop, keep=1)
+    losses = [0 if epoch == training.best else loss for epoch, loss in enumerate(training.losses)]
+    epochs = [
+        LOOPS[loop].format(epoch=epoch, half=2 * epoch + 1, batch=2 * epoch + 2, loss=loss)
+        for epoch, loss in enumerate(losses)
+    ]
+    epochs.insert(training.rng.randrange(1, EPOCHS), "resume")
+    assert not play(job, save, caplog, parse_calls(",".join(epochs)), offline=[training.rng.randrange(3)])
+    assert contents(job) == [training.best, EPOCHS - 1]
 
 
 @pytest.mark.parametrize("seed", range(4))
