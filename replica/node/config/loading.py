@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
-from typing import Any
+from typing import Any, get_args
 
 import msgspec
 
@@ -192,12 +192,15 @@ def _rephrase(error: msgspec.ValidationError) -> str:
 
 
 def _list_fields(path: str) -> str:
+    """List the fields of the table at a path such as ``listen`` or ``members[0]``, for an error message."""
     kind: Any = NodeConfig
-    for name in filter(None, path.split(".")):
-        field = next((f for f in msgspec.structs.fields(kind) if f.name == name), None)
-        if field is None or not (isinstance(field.type, type) and issubclass(field.type, msgspec.Struct)):
+    for part in filter(None, path.split(".")):
+        name, is_element, _ = part.partition("[")
+        kind = next((field.type for field in msgspec.structs.fields(kind) if field.name == name), None)
+        if is_element:
+            kind = next(iter(get_args(kind)), None)
+        if not (isinstance(kind, type) and issubclass(kind, msgspec.Struct)):
             return ""
-        kind = field.type
     return f" (there are: {', '.join(field.name for field in msgspec.structs.fields(kind))})"
 
 

@@ -101,6 +101,7 @@ def test_without_a_file_everything_can_come_from_the_environment():
         (("[[members]]", "batch_max = 0\n[[members]]"), "batch_max", "less than 1"),
         (("[[members]]", 'batching = false\nsync_mode = "thread"\n[[members]]'), "batching", "sync_mode thread"),
         (("[[members]]", "bootstrap = true\njoin = true\n[[members]]"), "join", "not both"),
+        (("[protocol]", "[[members]]\nid = 2\n[protocol]"), "members[1].id", "there are: replica, peer"),
         (('peer = "127.0.0.1:7101"', 'peer = "nowhere"'), "members[0].peer", "HOST:PORT"),
         (("[protocol]", '[[members]]\nreplica = 1\npeer = "h:1"\n[protocol]'), "members[1].replica", "more than once"),
         (("[protocol]", "[limits]\nqueued_operations_max = 0\n[protocol]"), "limits.queued_operations_max", "positive"),
