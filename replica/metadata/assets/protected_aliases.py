@@ -80,6 +80,7 @@ class AliasProtection:
                 rule.label,
                 abbreviate(others),
             )
+        await self.warn_of_unknown_model(rule)
         begun = replace(rule, complete=False)
         await self._change_rules("protect", rule, lambda rules: rules if rule in rules else [*rules, begun])
         while unpinned := await self._db.transact(None, partial(self._complete, rule), reading=True):
@@ -94,6 +95,15 @@ class AliasProtection:
                     f"{rule.label} is protected except for {len(problems)}: {'; '.join(problems[:5])}"
                 )
         return await self.protection()
+
+    async def warn_of_unknown_model(self, rule: ProtectionRule) -> None:
+        """Warn of a likely typing error. It is not refused, because a model may be protected before it is logged."""
+        if rule.model is None:
+            return
+        try:
+            await self._assets.asset(rule.model)
+        except NotFound:
+            logger.warning("no model or data set is called %r, so the rule %s covers none yet", rule.model, rule.label)
 
     async def plan(self, rule: ProtectionRule) -> list[PlannedCopy]:
         """Return the versions whose files `protect` would copy now."""

@@ -39,6 +39,16 @@ def test_a_rule_says_what_it_covers_and_copies(team, caplog):
     assert json.loads(team.admin.run("md protect-alias live --json"))["copies"] == []
 
 
+def test_a_rule_for_a_model_that_does_not_exist_gives_a_warning(protected, caplog):
+    admin, warning = protected.admin, "no model or data set is called"
+    admin.run("md protect-alias live --model net")
+    assert warning not in caplog.text
+    admin.run("md protect-stage Staging --model nett --dry-run")
+    admin.run("md protect-alias live --model nett")
+    assert caplog.text.count(f"{warning} 'nett'") == 2
+    assert "nett" in [rule.model for rule in admin.md.protection().rules]
+
+
 def test_a_rule_for_models_leaves_data_sets_to_writers(team):
     writer, output = team.writer, team.maintainer.run("md protect-alias live --models-only")
     assert ("copying net@2" in output, "table" in output, copied(team)) == (True, False, ["weights", "weights"])
