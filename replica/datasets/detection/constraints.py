@@ -18,6 +18,7 @@ from numpy.typing import NDArray
 
 from replica.datasets.detection.context import Cells
 from replica.datasets.detection.table import Bits, Floats, Table, TableError, position
+from replica.datasets.detection.values import is_missing
 
 Objects = NDArray[np.object_]
 
@@ -204,7 +205,7 @@ def _ordered(name: str, left: str, right: str) -> bool:
     try:
         a, b = float(left), float(right)
     except ValueError:
-        if not left or not right:
+        if is_missing(left) or is_missing(right):
             return False
     return bool({"LT": a < b, "GT": a > b, "LTE": a <= b, "GTE": a >= b}[name])
 

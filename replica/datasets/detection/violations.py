@@ -2,7 +2,7 @@
 
 Of two rows that violate a constraint together, the one with more such conflicts is blamed, and both on a tie. For a
 functional dependency, those are the rows that differ from the majority of their group. As in SQL, a missing value
-joins no other row.
+joins no other row, and has no order.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import numpy as np
 
 from replica.datasets.detection.constraints import Constraint, Operand, Predicate
 from replica.datasets.detection.table import Bits, Floats, Ints, Table
+from replica.datasets.detection.values import is_missing
 
 PAIRS_MAX: Final = 100_000_000
 """If a constraint other than a dependency has more pairs of distinct rows, they are sampled."""
@@ -89,7 +90,7 @@ def _blamed_rows(table: Table, constraint: Constraint, among: Ints) -> tuple[Int
     if not constraint.pairs:
         return among[_hold(comparisons, among, among)], True
     for column in (table.columns[each] for each in joins):
-        among = among[np.array([bool(value.strip()) for value in column.values])[column.codes[among]]]
+        among = among[_are_present(column.values)[column.codes[among]]]
     if not len(among):
         return among, True
     # Equal rows are compared once. They are sorted by their join columns, so each group is contiguous.
@@ -153,8 +154,9 @@ class _Comparison:
         self._table, self._predicate = table, predicate
         operands = predicate.left, predicate.right
         texts = [table.columns[each.column].values if each.column >= 0 else (each.constant,) for each in operands]
-        ranks = {text: rank for rank, text in enumerate(sorted({"", *texts[0], *texts[1]}))}
+        ranks = {text: rank for rank, text in enumerate(sorted({*texts[0], *texts[1]}))}
         self._ranks = [np.array([ranks[text] for text in each]) for each in texts]
+        self._is_present = [_are_present(each) for each in texts]
         numbers = [list(map(_number, each)) for each in texts]
         self._is_number = [np.array([number is not None for number in each]) for each in numbers]
         self._numbers = [np.array(each, float) for each in numbers]
@@ -164,7 +166,7 @@ class _Comparison:
         compare, ranks = _OPERATORS[self._predicate.name], (self._ranks[0][left], self._ranks[1][right])
         if self._predicate.name in {"EQ", "IQ"}:
             return np.asarray(compare(*ranks))
-        as_text = compare(*ranks) & (ranks[0] > 0) & (ranks[1] > 0)  # an empty cell has no order
+        as_text = compare(*ranks) & self._is_present[0][left] & self._is_present[1][right]
         numeric = self._is_number[0][left] & self._is_number[1][right]
         return np.asarray(np.where(numeric, compare(self._numbers[0][left], self._numbers[1][right]), as_text))
 
@@ -172,6 +174,18 @@ class _Comparison:
         if operand.column < 0:
             return np.zeros(len(first), np.int64)
         return self._table.columns[operand.column].codes[second if operand.side else first]
+
+
+def _are_present(values: Sequence[str]) -> Bits:
+    """Return which of a column's distinct values are not missing.
+
+    As in a published table, a placeholder is missing among numbers and dates, but not among words: NA is Namibia.
+    """
+    others = [value for value in values if not is_missing(value)]
+    numeric_count = sum(value.lstrip(" +-.")[:1].isdigit() for value in others)
+    if 2 * numeric_count > len(others):
+        return np.array([not is_missing(value) for value in values], bool)
+    return np.array([bool(value.strip()) for value in values], bool)
 
 
 def _number(text: str) -> float | None:

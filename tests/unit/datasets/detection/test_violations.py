@@ -62,3 +62,22 @@ def test_findings_that_0_4_pickled_have_no_violations():
     restored = object.__new__(type(found))
     restored.__setstate__(found.__getstate__()[:6])
     assert (restored.violations, restored.table) == ((), found.table)
+
+
+@pytest.mark.parametrize("placeholder", ["NA", "n/a", "-", " "])
+def test_a_placeholder_among_numbers_or_dates_has_no_order_and_joins_no_row(placeholder):
+    rows = [
+        (130, "2024-02-01", 1),
+        (30, "2024-02-03", 2),
+        (placeholder, placeholder, 3),
+        (placeholder, "2024-02-04", 4),
+    ]
+    assert find(rows, "t1&GT(t1.a,'120')").rows == (0,)
+    assert find(rows, "t1&LT(t1.a,'0')") is None
+    assert find(rows, "t1&LT(t1.b,'2024-01-01')") is find(rows, "t1&GT(t1.b,'2025-01-01')") is None
+    assert find(rows, "a -> c") is None
+
+
+def test_a_placeholder_among_words_is_a_value_in_a_dependency():
+    rows = [("DE", "Germany", 0), ("NA", "Namibia", 0), ("NA", "Namibia", 0), ("NA", "Nambia", 0)]
+    assert find(rows, "a -> b").rows == (3,)
