@@ -139,7 +139,9 @@ def _summary(column: ColumnProfile) -> str:
         most = max(count for _, _, count in column.histogram)
         bars = "".join(" ▁▂▃▄▅▆▇█"[-(-8 * count // most)] for _, _, count in column.histogram)
         low, high = column.histogram[0][0], column.histogram[-1][1]
-        return f"{low:.6g} {bars} {high:.6g}, median {column.quartiles[1]:.6g}, mean {column.mean:.6g}"
+        summary = f"{low:.6g} {bars} {high:.6g}, median {column.quartiles[1]:.6g}, mean {column.mean:.6g}"
+        infinities = [each for each in (column.minimum, column.maximum) if each in {"-inf", "inf"}]
+        return f"{summary}, not counting {' and '.join(map(str, infinities))}" if infinities else summary
     if column.frequent and not column.type.startswith(("date", "time")):
         return ", ".join(f"{value[:30]} ({count:,})" for value, count in column.frequent[:3])
     return "" if column.minimum is None or column.maximum is None else f"{column.minimum[:30]} to {column.maximum[:30]}"

@@ -196,3 +196,13 @@ def test_periods_are_printed_and_exported_as_text(run, tmp_path):
     assert (tmp_path / "t.csv").read_text().split() == ['"month"', '"2020-01"']
     assert (tmp_path / "t.jsonl").read_text().splitlines() == ['{"month": "2020-01"}', '{"month": null}']
     assert pd.read_parquet(tmp_path / "t.parquet").equals(frame)
+
+
+def test_a_profile_shows_infinite_values(run, tmp_path):
+    pq.write_table(
+        pa.table({"ratio": [0.5, 2.0, float("inf")], "log": [float("-inf"), 0.0, 1.0]}), tmp_path / "t.parquet"
+    )
+    run("publish", "t", tmp_path / "t.parquet")
+    ratio, log = run("profile", "t", "--no-record").splitlines()[-2:]
+    assert ratio.endswith("mean 1.25, not counting inf")
+    assert log.endswith("mean 0.5, not counting -inf")
