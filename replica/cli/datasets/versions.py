@@ -204,6 +204,7 @@ def _encode(table: Any, suffix: str, file: BinaryIO) -> None:
             arrow_csv.write_csv(table, file)
         case _:
             _warn_of_infinities(table)
+            _warn_of_bytes(table)
             for batch in table.to_batches(max_chunksize=10_000):
                 file.writelines(f"{json_text(_jsonable(row))}\n".encode() for row in batch.to_pylist())
 
@@ -224,6 +225,23 @@ def _has_infinity(array: Any) -> bool:
     if pa.types.is_list(array.type) or pa.types.is_large_list(array.type) or pa.types.is_fixed_size_list(array.type):
         return _has_infinity(array.flatten())
     return bool(pa.types.is_floating(array.type) and pc.any(pc.is_inf(array.cast(pa.float64()))).as_py())
+
+
+def _warn_of_bytes(table: Any) -> None:
+    for field in table.schema:
+        if _holds_bytes(field.type):
+            message = (
+                f"the column {field.name!r} has bytes, which become text such as b'\\xff' in JSON; Parquet keeps them"
+            )
+            click.echo(f"Warning: {printable(message)}", err=True)
+
+
+def _holds_bytes(kind: Any) -> bool:
+    import pyarrow as pa
+
+    if pa.types.is_nested(kind):
+        return any(_holds_bytes(kind.field(index).type) for index in range(kind.num_fields))
+    return "binary" in str(kind)
 
 
 def _jsonable(value: Any) -> Any:

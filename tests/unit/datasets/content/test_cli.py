@@ -206,3 +206,10 @@ def test_a_profile_shows_infinite_values(run, tmp_path):
     ratio, log = run("profile", "t", "--no-record").splitlines()[-2:]
     assert ratio.endswith("mean 1.25, not counting inf")
     assert log.endswith("mean 0.5, not counting -inf")
+
+
+def test_an_export_to_json_warns_of_bytes(run, tmp_path):
+    pq.write_table(pa.table({"raw": [b"\xff"], "image": [{"bytes": b"\x89PNG"}], "n": [1]}), tmp_path / "t.parquet")
+    run("publish", "t", tmp_path / "t.parquet")
+    said = run("read", "t", "--output", tmp_path / "t.jsonl")
+    assert [f"column {name!r} has bytes" in said for name in ("raw", "image", "n")] == [True, True, False]
