@@ -34,11 +34,17 @@ class KeyIndex:
             self._values.append(values)
             codes = _combine_codes(codes, pc.index_in(column, value_set=values), len(values))
         self._codes = pc.unique(codes)
-        if codes.null_count or (unique and len(self._codes) < len(codes)):
-            hint = "" if codes.null_count else ". An annotation may have several rows per key with unique=False"
+        if codes.null_count:
+            row = pc.index(pc.is_null(codes), value=True).as_py()
+            empty = [name for name in names if table.column(name)[row].as_py() is None]
+            raise WrongKey(f"row {row + 1} of {label} has no {' and '.join(empty)}: keys must be set and unique")
+        if unique and len(self._codes) < len(codes):
+            first, second = _first_repeat(codes)
+            key = " and ".join(repr(table.column(name)[first].as_py()) for name in names)
             raise WrongKey(
-                f"a row of {label} has no {' and '.join(names)}, or two have the same: keys must be set and "
-                f"unique{hint}"
+                f"among the rows of {label}, two have the same {' and '.join(names)}: rows {first + 1} and "
+                f"{second + 1} have {key}. Keys must be unique. An annotation may have several rows per key with "
+                "unique=False"
             )
 
     def __len__(self) -> int:
@@ -58,6 +64,14 @@ class KeyIndex:
                     ) from None
             codes = _combine_codes(codes, pc.index_in(column, value_set=values), len(values))
         return pc.index_in(codes, value_set=self._codes, skip_nulls=True)
+
+
+def _first_repeat(codes: Any) -> tuple[int, int]:
+    """Return the first two positions of the first code that occurs more than once."""
+    counts = pc.value_counts(codes)
+    repeated = counts.field("values").filter(pc.greater(counts.field("counts"), 1))[0]
+    first = pc.index(codes, repeated).as_py()
+    return first, pc.index(codes, repeated, start=first + 1).as_py()
 
 
 def _decoded(column: Any) -> Any:

@@ -94,3 +94,15 @@ def test_a_package_of_two_data_sets_has_no_single_table(md, people):
 def test_a_fold_is_selected_by_its_number(md, people):
     folds = annotation(md, people, "folds", {"id": [1, 2, 3], "fold": [0, 1, 0]}, kind="split")
     assert md.open(md.package("all", [people, folds])).split(0).to_arrow()["id"].to_pylist() == [3, 1]
+
+
+@pytest.mark.parametrize(
+    ("years", "message"),
+    [
+        ([1, 2, 3, 2], "two have the same id and year: rows 2 and 4 have 'a' and 2"),
+        ([1, 2, None, 4], "row 3 of .* has no year:"),
+    ],
+)
+def test_an_invalid_key_is_reported_with_its_row(md, years, message):
+    with pytest.raises(WrongKey, match=message):
+        md.draft("dataset", "t", data={"id": ["a"] * 4, "year": years}, key=["id", "year"])
