@@ -180,7 +180,8 @@ class LabelReader:
         if value is None or name not in self._table.names:
             return None
         shown = line.get("value", value)
-        if not shows(shown, value) and not is_bare_number_of(value, shown):
+        is_emptied = not shown and is_missing(value)  # pandas reads N/A as null, and saves that as an empty cell
+        if not (shows(shown, value) or is_bare_number_of(value, shown) or is_emptied):
             return None
         return _Cell(number, name, value, self._find(number), True)
 

@@ -365,3 +365,12 @@ def test_an_unedited_percentage_in_a_workbook_is_the_suggestion(tmp_path):
     origin_path(tmp_path / "findings.csv").write_bytes(msgspec.json.encode(origin))
     write_workbook(tmp_path / "findings.xlsx", [["row", "column", "value", "suggestion"], [1, "share", "x5%", 0.05]])
     assert [each.suggestion for each in read_findings(tmp_path / "findings.xlsx", table)] == ["5%"]
+
+
+def test_findings_apply_after_pandas_has_emptied_a_placeholder(tmp_path):
+    table = Table.of({"town": ["Bostn", "Boston"], "price": ["3", "N/A"]})
+    path = tmp_path / "findings.csv"
+    origin = Origin.of(table, [0, 1], {(0, "town"): "Boston"}, version="t@1.0.0")
+    origin_path(path).write_bytes(msgspec.json.encode(origin))
+    write(path, [["row", "column", "value", "suggestion"], [1, "town", "Bostn", "Boston"], [2, "price", "", "4"]])
+    assert [(each.value, each.suggestion) for each in read_findings(path, table)] == [("Bostn", "Boston"), ("N/A", "4")]
