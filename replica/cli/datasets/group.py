@@ -38,11 +38,12 @@ def _is_version(table: str) -> bool:
 
 def _table_source(context: click.Context, parameter: click.Parameter, value: str | None) -> str | None:
     """Accept a URL, NAME@VERSION, or a file that exists."""
-    return (
-        value
-        if value is None or "://" in value or _is_version(value)
-        else str(_file.convert(value, parameter, context))
-    )
+    if value is None or "://" in value or _is_version(value):
+        return value
+    path = Path(value)
+    if value == path.stem and not path.exists():
+        raise click.BadParameter(f"File {value!r} does not exist. For a data set, name a version: {value}@latest")
+    return str(_file.convert(value, parameter, context))
 
 
 _SECTIONS = {

@@ -213,3 +213,7 @@ def test_an_export_to_json_warns_of_bytes(run, tmp_path):
     run("publish", "t", tmp_path / "t.parquet")
     said = run("read", "t", "--output", tmp_path / "t.jsonl")
     assert [f"column {name!r} has bytes" in said for name in ("raw", "image", "n")] == [True, True, False]
+
+
+def test_a_check_of_a_bare_name_says_how_to_name_a_version(run):
+    assert "people@latest" in run("check", "people", status=2)
