@@ -4,7 +4,8 @@ import json
 
 import pytest
 
-from replica.metadata import Protected
+from replica.client import Unsupported, connect
+from replica.metadata import Metadata, Protected
 from tests.integration.access.protected_team import GOOD, OTHER
 from tests.support.releases import PREVIOUS, released_sources, run_cli
 
@@ -47,6 +48,11 @@ def test_a_rule_for_a_model_that_does_not_exist_gives_a_warning(protected, caplo
     admin.run("md protect-alias live --model nett")
     assert caplog.text.count(f"{warning} 'nett'") == 2
     assert "nett" in [rule.model for rule in admin.md.protection().rules]
+
+
+def test_a_local_store_says_that_protection_needs_a_cluster(tmp_path):
+    with connect(f"local:{tmp_path}/store", timeout_s=60) as store, pytest.raises(Unsupported, match="needs a cluster"):
+        Metadata(store).protect("production")
 
 
 def test_a_rule_for_models_leaves_data_sets_to_writers(team):
