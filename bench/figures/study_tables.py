@@ -25,7 +25,10 @@ PICTURES: Final = ("lan", "conflict", "conflict-study", "locality", "locality-st
 
 
 def study_page(directories: Sequence[Path]) -> tuple[dict[str, str], dict[str, bytes]]:
-    """Return the page's regions, and its pictures by path. The directories together hold every figure."""
+    """Return the page's regions, and its pictures by path.
+
+    The directories together hold every figure. A picture that several of them can draw is taken from the last one.
+    """
     views: dict[str, ExperimentView] = {}
     origins, pictures = [], {}
     for results in map(read_results, directories):
@@ -61,8 +64,16 @@ def _blocks(figure: StudyFigure, views: Mapping[str, ExperimentView], rows: list
                     [(names[label], *(_rate(view, label, value) for value in view.values)) for label in view.labels],
                 )
     if rows:
-        yield count_agreement(rows, "Values")
-        yield _comparison(rows, "the study's model" if figure.network else "published")
+        source = "the study's model" if figure.network else "published"
+        yield _legend(rows, "the value of the study's model" if figure.network else "the published value")
+        yield _comparison(rows, source)
+
+
+def _legend(rows: list[Row], reference: str) -> str:
+    return (
+        f"Each cell gives {reference}, then ours with Synod's defaults, then ours with the study's configuration. "
+        f"Ours is bold where it [agrees](#method) with the first. {count_agreement(rows, 'Values')}"
+    )
 
 
 def _rate(view: ExperimentView, label: str, value: Scalar) -> str:
