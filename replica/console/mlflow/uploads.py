@@ -152,7 +152,9 @@ class Upload:
 
     async def _replace(self, write: Callable[[str], Content | None], wait_s: float | None) -> None:
         try:
-            replaces_spans = is_uploaded_spans(self._stored) and await asyncio.to_thread(self._root.stat, self._stored)
+            old_spans = None
+            if is_uploaded_spans(self._stored):
+                old_spans = await asyncio.to_thread(self._root.stat, self._stored)
             async with self._lock.renewed():
                 content = await asyncio.to_thread(write, self._stored)
             is_unread = await self._lock.release(content, is_stored=True)
@@ -161,7 +163,7 @@ class Upload:
                 if await self._lock.release(None, is_stored=False):
                     await self._digests.run(self._record_digest(), self._stored, wait_s)
             raise
-        if replaces_spans:
+        if old_spans is not None:
             await note_replacement(self._store.traces, self._stored)
         if is_unread:
             await self._digests.run(self._record_digest(), self._stored, wait_s)

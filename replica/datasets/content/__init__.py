@@ -10,7 +10,8 @@ share. One connector per format yields rows as Arrow batches. The annotations an
 those rows by key.
 
 `upload` and `download` transfer plain files with the same manifests and cache. Tables need the extra ``data``, and
-remote locations need fsspec, unless a console serves them (`storage.console_files`); importing this package needs neither.
+remote locations need fsspec, unless a console serves them (`storage.console_files`). Importing this package
+needs neither.
 """
 
 from replica.datasets.content.cache import Cache
