@@ -145,6 +145,7 @@ def simulate(
         plan = _shrink(settings, seed, plan_file)
     elif plan_file is not None:
         plan = _read_plan(plan_file)
+        _check_arguments_against_plan(settings, replay, plan, plan_file)
     if plan is not None:
         seed = plan.seed
     _replay(settings, seed, plan, trace=trace, history_file=history_file, html_file=html_file, as_json=as_json)
@@ -344,6 +345,30 @@ def _read_plan(path: Path) -> Plan:
         raise click.UsageError(f"--plan {error}") from None
     except msgspec.DecodeError as error:
         raise click.UsageError(f"--plan {path} holds no plan: {error}") from None
+
+
+def _check_arguments_against_plan(settings: RunSettings, seed: int | None, plan: Plan, path: Path) -> None:
+    """Raise `click.UsageError` for a seed or an option that contradicts the plan, and warn of unused arguments.
+
+    An option cannot replace the plan's, because the plan's durations and clock rates were drawn to fit its options.
+    """
+    from replica.consensus.interface import parse_options
+
+    if seed is not None and seed != plan.seed:
+        raise click.UsageError(
+            f"--replay {seed} differs from the plan in {path}, which has seed {plan.seed}. "
+            "Omit --replay to run the plan, or add --shrink to overwrite it"
+        )
+    spec = settings.spec()
+    for name, value in settings.options.items():
+        if parse_options(spec, {**plan.options, name: value}) != parse_options(spec, plan.options):
+            raise click.UsageError(
+                f'--option {name} differs from the plan, which fixes all options. Set it under "options" in {path}'
+            )
+    # A plan does not record the arguments that it was drawn from, so these two cannot be compared with it.
+    for name in ("faults", "operations"):
+        if click.get_current_context().get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE:
+            click.echo(f"warning: --{name} has no effect, because the plan fixes the {name}", err=True)
 
 
 def _shrink(settings: RunSettings, seed: int, path: Path | None) -> Plan:

@@ -12,7 +12,7 @@ from replica.cli import main
 from replica.cli.simulate import FAULT_PROFILES
 from replica.consensus.epaxos.planted import planted
 from replica.consensus.registry import BUILT_IN, find_protocol
-from replica.simulation import Controls, SimulationFailure, run
+from replica.simulation import Controls, SimulationFailure, plan_of, run
 from replica.simulation.invariants.registry import default_checker_name
 from replica.simulation.plan import PROFILES
 from replica.simulation.replay import protocol_arguments, with_planted_bugs
@@ -69,6 +69,25 @@ def test_a_failing_seed_is_shrunk_to_a_plan_that_fails_the_same_way(synod, tmp_p
     assert again.exit_code == 1
     assert failure["check"] in again.stderr
     assert len(json.loads(plan.read_text())["faults"]) <= 3
+
+
+@pytest.mark.parametrize(
+    ("arguments", "status", "message"),
+    [
+        ("--option batch_max=7", 2, "--option batch_max differs from the plan"),
+        ("--replay 4", 2, "--replay 4 differs from the plan"),
+        ("--replay 3 --option batch_max=5", 0, ""),
+        ("--faults crashes", 0, "--faults has no effect"),
+        ("--operations 9", 0, "--operations has no effect"),
+    ],
+)
+def test_a_plan_overrides_no_argument_silently(synod, tmp_path, arguments, status, message):
+    plan = plan_of(3, find_protocol("multipaxos"), 1, "none", operations=5, options={"batch_max": 5})
+    path = tmp_path / "plan.json"
+    path.write_bytes(msgspec.json.encode(plan))
+    result = synod("--protocol", "multipaxos", "--replicas", "1", "--plan", str(path), *arguments.split())
+    assert result.exit_code == status, result.output
+    assert message in result.stderr if message else not result.stderr
 
 
 def test_undecided_histories_are_reported_and_fail_the_command(synod, monkeypatch):
