@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import sys
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -187,7 +188,8 @@ def _side(text: str) -> Side:
     labels = {display_name(run.deployment): run.deployment.label for run in result_set.runs}
     label = labels.get(label, label)
     if label and label not in labels.values():
-        raise click.ClickException(f"{path} has no target {label!r} (available: {', '.join(sorted(labels))})")
+        available = ", ".join(map(shlex.quote, sorted(labels)))  # A name may contain commas.
+        raise click.ClickException(f"{path} has no target {label!r} (available: {available})")
 
     return Side(folder=result_set, label=label)
 

@@ -230,6 +230,8 @@ def test_a_target_is_named_with_its_settings_and_their_meaning(tmp_path):
     for name in ("vpaxos (f_z=0)", "vpaxos, f_z 0"):
         done = CliRunner().invoke(bench, ["compare", f"{stored.path}:vpaxos, my own", f"{stored.path}:{name}"])
         assert "2.00×" in done.output
+    unknown = CliRunner().invoke(bench, ["compare", f"{stored.path}:vpaxos", str(stored.path)])
+    assert "(available: 'vpaxos (f_z=0)', 'vpaxos, my own')" in unknown.output
 
 
 def test_a_protocol_has_the_same_colour_in_every_report(tmp_path):
