@@ -71,8 +71,9 @@ def _blocks(figure: StudyFigure, views: Mapping[str, ExperimentView], rows: list
 
 def _legend(rows: list[Row], reference: str) -> str:
     return (
-        f"Each cell gives {reference}, then ours with Synod's defaults, then ours with the study's configuration. "
-        f"Ours is bold where it [agrees](#method) with the first. {count_agreement(rows, 'Values')}"
+        f"Each cell gives {reference} as the reference, then ours with Synod's defaults, then ours with the "
+        "study's configuration. Our value is bold if it [agrees](#method) with the reference. "
+        f"{count_agreement(rows, 'Values')}"
     )
 
 
