@@ -84,6 +84,9 @@ LATE_PROPERTY: Final = RESERVED + "late_attempt"
 LOGGED_PROPERTY: Final = RESERVED + "logged_time"
 """The custom property in which release 0.5.0 recorded when a shard was logged, in seconds since the epoch."""
 
+KEEP_BEST_PROPERTY: Final = RESERVED + "keep_best"
+"""The custom property of a version with the ``keep_best`` that it was saved with."""
+
 BORROWED_PROPERTY: Final = RESERVED + "borrowed"
 """The custom property of a version with the ``keep_best`` metrics for which it was saved without its own value, each
 with the earlier value that it started with, or None."""

@@ -24,6 +24,7 @@ from replica.metadata.lifecycle.legacy import guess_output_orders, guess_restore
 from replica.metadata.model import (
     DETAILS_PROPERTY,
     FILE_TYPE,
+    KEEP_BEST_PROPERTY,
     MODEL_TYPE,
     PURGED,
     UNALIGNED_PROPERTY,
@@ -105,8 +106,12 @@ async def read_superseded(
     revision: int,
     *,
     warn: Callable[[str], object] = logger.warning,
+    as_saved: bool = False,
 ) -> list[int]:
     """Like `superseded`, without the best version of each model by each metric of ``keep_best``.
+
+    With ``as_saved``, the best of the versions that were saved with another ``keep_best`` stays too. A training's final
+    or periodic save often does not repeat that argument.
 
     Raises:
         InvalidValue: versions would be purged although none of them has such a metric, as when it is misspelled.
@@ -115,26 +120,42 @@ async def read_superseded(
     for series in _series(outputs, retention.pattern):
         restored = [] if _has_positions(series) else await guess_restored_outputs(backend.db, series, revision)
         older = _superseded_in(series, retention.keep, retention.pattern, restored)
-        if older and retention.keep_best and series[0].asset:
+        keep_best = {**(_merge_saved_keep_best(series) if as_saved else {}), **retention.keep_best}
+        if older and keep_best and series[0].asset:
             model = asset_name_of(series[0])
-            versions = await VersionMetrics(backend).complete(series, revision, retention.keep_best)
+            versions = await VersionMetrics(backend).complete(series, revision, keep_best)
             copies = [each if stored.metrics else stored for stored, each in zip(series, versions, strict=True)]
             # The values of purged versions look stray too, so only the versions after the last of those can tell.
             purged = [int(each.version) for each in outputs if each.state == PURGED and each.asset == series[0].asset]
             expired = {each.id for each in series if each.id in older and int(each.version) > max(purged, default=0)}
-            for metric, direction in retention.keep_best.items():
-                if not any(metric in each.metrics for each in versions):
+            for metric, direction in keep_best.items():
+                is_given = metric in retention.keep_best
+                # The best of those that name the metric stays, and so the next save finds the metric again.
+                ranked = [each for each in versions if is_given or metric in _saved_keep_best(each)]
+                if not any(metric in each.metrics for each in ranked):
+                    if not is_given:  # the training may have corrected a misspelled name
+                        continue
                     raise InvalidValue(
                         f"keep_best= names {metric!r}, but the run has no version of {model!r} with that metric, so "
                         "none was purged"
                     )
                 strays = await read_stray_values(backend, run, copies, metric, direction, revision=revision)
-                if strays.doubtful & expired and not is_unaligned(versions[-1], metric):  # or its process has warned
+                if strays.doubtful & expired and not is_unaligned(ranked[-1], metric):  # or its process has warned
                     warn(_STRAY_WARNING.format(run=run, model=model, name=metric))
-                spared = _find_spared(versions, strays, metric, direction)
+                spared = _find_spared(ranked, strays, metric, direction)
                 older = [identity for identity in older if identity not in spared]
         ids += older
     return ids
+
+
+def _saved_keep_best(version: Artifact) -> Mapping[str, Best]:
+    saved = version.custom.get(KEEP_BEST_PROPERTY)
+    return saved if isinstance(saved, dict) else {}
+
+
+def _merge_saved_keep_best(versions: Sequence[Artifact]) -> dict[str, Best]:
+    """Return each metric that a version was saved with in ``keep_best``, with its newest direction."""
+    return {name: direction for each in versions for name, direction in _saved_keep_best(each).items()}
 
 
 def _find_spared(versions: Sequence[Artifact], strays: StrayValues, name: str, direction: Best) -> set[int | None]:

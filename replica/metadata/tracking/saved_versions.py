@@ -26,7 +26,7 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from replica.metadata.model import BORROWED_PROPERTY, UNALIGNED_PROPERTY, VALIDATED_PROPERTY
+from replica.metadata.model import BORROWED_PROPERTY, KEEP_BEST_PROPERTY, UNALIGNED_PROPERTY, VALIDATED_PROPERTY
 from replica.metadata.tracking.spooling.records import Checkpoint
 
 MODEL_METRICS_MAX: Final = 128
@@ -303,6 +303,7 @@ class SavedVersions:
             self._series[model] = series
             finite = {name: value for name, value in metrics.items() if math.isfinite(value)}
             properties = {
+                KEEP_BEST_PROPERTY: dict(checkpoint.keep_best),
                 BORROWED_PROPERTY: {name: finite.get(name) for name in save.waiting & series.out_of_order},
                 UNALIGNED_PROPERTY: sorted(series.unaligned.intersection(names)),
                 VALIDATED_PROPERTY: {name: finite[name] for name in save.assumed if name in finite},

@@ -174,10 +174,11 @@ class FileQueue:
         else:
             series = [file for file in self._files if same_series(file.record, newest)]
         spared = [file for file in series if file.record.checkpoint.is_best][-1:]
-        current = self._current_metrics(newest.name) if newest.checkpoint.keep_best else {}
+        keep_best = {name: best for file in series for name, best in file.record.checkpoint.keep_best.items()}
+        current = self._current_metrics(newest.name) if keep_best else {}
         metrics = [current.get(file.record.external_id, file.record.checkpoint.metrics) for file in series]
         properties = [file.record.properties for file in series]
-        for name, direction in newest.checkpoint.keep_best.items():
+        for name, direction in keep_best.items():
             spared += [file for file, own in zip(series, metrics, strict=True) if name not in own]
             waiting = [is_borrowed(own, each, name) for own, each in zip(metrics, properties, strict=True)]
             spared += [series[index] for index in best_candidates(metrics, properties, waiting, name, direction)]

@@ -217,6 +217,27 @@ def test_an_outage_of_the_storage_does_not_drop_a_best_that_was_validated_later(
     assert contents(job, order_by="metrics.val") == [1, 3]
 
 
+@pytest.mark.parametrize("later", [{}, {"keep_best": {"acc": "max"}}])
+@pytest.mark.parametrize("way", ["online", "requeued", "outage"])
+def test_a_save_that_does_not_repeat_keep_best_spares_the_best(job, save, monkeypatch, way, later):
+    def fail(*_, **__):
+        raise StorageUnreachable("down")
+
+    run = job.start(step=0)
+    with monkeypatch.context() as outage:
+        if way == "outage":
+            outage.setattr("replica.metadata.tracking.artifacts.files._upload", fail)
+        for epoch, loss in enumerate((*LOSSES, 0.8)):
+            if way == "requeued" and epoch == 3:
+                run.finish(PREEMPTED)
+                run = job.start(step=epoch)
+            run.log({"val": loss, "acc": epoch}, step=epoch)
+            save(run, epoch, **(BEST if epoch < 3 else {"keep": 1, **later}), background=way == "outage")
+            run._started._recorder.files.wait()
+    run.finish(None)
+    assert contents(job) == [1, 4]
+
+
 def train(job, save, name, steps, *, loss=1.0, keep=2, **options):
     run = job.start(name=name, step=steps[0], params={"arch": name}, **options)
     for step in steps:
