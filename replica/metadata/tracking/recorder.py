@@ -402,7 +402,9 @@ class Recorder:
         checkpoint = msgspec.structs.replace(self._checkpoint(step, metrics, directions), is_best=best)
         external_id = f"m-{uuid.uuid4().hex}"
         kept = 0 if keep is None else validate_retention(keep, None)
-        for_retention = self._saved.add(name, external_id, checkpoint, keep=kept, given=metrics)
+        for_retention = self._saved.add(
+            name, external_id, checkpoint, keep=kept, given=metrics, names_step=step is not None
+        )
         if UNALIGNED_PROPERTY in for_retention:
             self.log.require_format(LATER_VALUES_FORMAT)
         properties = properties | for_retention

@@ -15,6 +15,10 @@ training by batch. `attempts.stray_values` applies the rule to the values of oth
 
 A step can also mislead, and the process then warns as the value arrives: the version has already left the newest
 ``keep``, or was saved right after another value, as in "validate 0, save 1, validate 1".
+
+A save that names no step takes that of the last value. So "save, log, save, log" without steps on the saves looks like
+a loop that validates first, except that it begins with a save. Its metrics are unaligned too, unless the training is
+logged by batch in between: then the first save has the initial weights.
 """
 
 from __future__ import annotations
@@ -101,6 +105,8 @@ class _Save(msgspec.Struct, kw_only=True):
     external_id: str
     number: int
     step: _Step
+    names_step: bool
+    """The caller has given the step."""
     metrics: dict[str, float]
     """Empty for a save at an earlier step than the last call. Readers look up its values in the curves."""
     keep: int
@@ -129,6 +135,8 @@ class _Series:
         """The number of the last call before the newest save."""
         self._opened_by, self._first_names = 1, calls.first_names
         """The number and the metrics of the first call since then that has not validated a version."""
+        self._may_save_first = calls.count == 0
+        """The process began with a save, no save has named a step, and it has logged no batches between two saves."""
         self._strays: dict[str, set[_Step]] = {}
         """Up to two steps of each ``keep_best`` metric's stray values since then. One may be the next save's."""
         self.out_of_order: set[str] = set()
@@ -204,8 +212,12 @@ class _Series:
     def add(self, save: _Save, names: Collection[str]) -> None:
         """Add the next save, and apply the rule to those of its ``keep_best`` metrics that the caller has not given."""
         calls, previous = self._calls, self.newest
+        has_batches = any(calls.last[name][1] > self._opened_by for name in self._first_names)
+        self._may_save_first &= not (save.names_step or has_batches)
         for name in names:
             self._place_last_value(save, name)
+        for name in save.follows - self.unaligned if self._may_save_first else ():
+            self._mark_unaligned(name)
         if previous is not None and previous.step == save.step:
             for name in save.follows & previous.follows:
                 if previous.measured.get(name) == calls.period - 1:  # "validate, save, validate, save" at one step
@@ -248,8 +260,11 @@ class _Series:
         if name in self.unaligned or name not in self.out_of_order or not self._strays.get(name):
             return
         if is_waiting or any(name in save.waiting for saves in self.by_step.copy().values() for save in saves):
-            self.unaligned.add(name)
-            self._warn("unaligned", self._model, name)
+            self._mark_unaligned(name)
+
+    def _mark_unaligned(self, name: str) -> None:
+        self.unaligned.add(name)
+        self._warn("unaligned", self._model, name)
 
 
 class SavedVersions:
@@ -274,7 +289,14 @@ class SavedVersions:
             self._warn_once(topic, text)
 
     def add(
-        self, model: str, external_id: str, checkpoint: Checkpoint, *, keep: int, given: Mapping[str, Any] | None
+        self,
+        model: str,
+        external_id: str,
+        checkpoint: Checkpoint,
+        *,
+        keep: int,
+        given: Mapping[str, Any] | None,
+        names_step: bool,
     ) -> dict[str, Any]:
         """Note a save, with the caller's metrics. Returns the properties that retention needs."""
         calls, step, metrics = self._calls, (checkpoint.step, checkpoint.relative), checkpoint.metrics
@@ -288,6 +310,7 @@ class SavedVersions:
                 external_id=external_id,
                 number=0 if series.newest is None else series.newest.number + 1,
                 step=step,
+                names_step=names_step,
                 metrics=dict(metrics),
                 keep=keep,
                 keep_best=checkpoint.keep_best,

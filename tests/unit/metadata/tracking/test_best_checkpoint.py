@@ -87,6 +87,29 @@ def test_a_save_one_step_after_its_validation_keeps_the_best_and_warns(job, save
     assert caplog.text.count("both candidates") == 1
 
 
+@pytest.mark.parametrize("step", ["epoch", "default"])
+def test_saves_without_a_step_ahead_of_each_log_keep_the_best_and_warn_before_any_purge(job, save, caplog, step):
+    with job.start() as run:
+        for epoch, loss in enumerate((*LOSSES, 0.8)):
+            save(run, epoch, **BEST)
+            assert caplog.text.count("both candidates") == (epoch > 0)
+            run.log({"train": epoch, "val": loss}, step=epoch if step == "epoch" else None)
+    assert contents(job) == [1, 2, 4]
+
+
+@pytest.mark.parametrize("batches", [1, 2])
+def test_a_save_of_the_initial_weights_needs_no_warning_after_batches_or_with_steps(job, save, caplog, batches):
+    with job.start() as run:
+        save(run, "initial", **BEST)
+        for epoch, loss in enumerate(LOSSES):
+            for batch in range(batches):
+                run.log({"train": epoch}, step=(step := batches * epoch + batch))
+            run.log({"val": loss}, step=step)
+            save(run, epoch, **BEST, step=step if batches == 1 else None)
+    assert contents(job) == [1, 3]
+    assert "both candidates" not in caplog.text
+
+
 def test_at_other_steps_the_last_version_before_a_requeue_stays(job, save):
     for losses in ((0.9, 0.8, 0.1), (0.5, 0.6, 0.7)):
         run = job.start()
