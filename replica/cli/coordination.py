@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import sys
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
@@ -121,7 +122,18 @@ def _show(batch: WatchBatch, *, as_json: bool) -> None:
 
 # ------------------------------------------------------------------------------------------------------------- leases
 
-_lease = click.argument("lease", type=click.IntRange(min=1))
+
+class _LeaseId(click.IntRange):
+    """A decimal lease id. The error for a hexadecimal one, as etcdctl prints it, gives the decimal form."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        """Parse the id, or fail with a usage error."""
+        if isinstance(value, str) and not value.isdecimal() and re.fullmatch(r"[0-9a-fA-F]{1,16}", value):
+            self.fail(f"lease ids are decimal. If {value} is from etcdctl, pass {int(value, 16)}.", param, ctx)
+        return super().convert(value, param, ctx)
+
+
+_lease = click.argument("lease", type=_LeaseId(min=1))
 
 
 @click.group(cls=SummaryGroup)

@@ -64,6 +64,13 @@ def test_a_compacted_watch_names_the_revision_to_resume_from(synod, store):
     assert (facts["error"], facts["revision"], facts["may_have_taken_effect"]) == ("Compacted", revision + 1, False)
 
 
+@pytest.mark.parametrize("command", ["revoke", "ttl", "keep-alive"])
+def test_a_hexadecimal_lease_id_is_rejected_with_its_decimal_form(command):
+    result = CliRunner().invoke(main, ["lease", command, "19e69764e6f4abc5"])
+    assert result.exit_code == 2
+    assert "1866345555218967493" in result.stderr
+
+
 def test_leases_from_the_shell(synod, store):
     granted = synod("lease", "grant", "60")
     lease = granted.stdout.strip()
