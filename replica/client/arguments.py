@@ -10,12 +10,12 @@ from __future__ import annotations
 import math
 import operator
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, get_args, get_type_hints
 
 import msgspec
 
 from replica.client.errors import InvalidArgument, TooLarge
-from replica.kv.operations import REVISION_MAX, TRANSACTION_OPERATIONS_MAX, Condition, Simple, Transaction
+from replica.kv.operations import REVISION_MAX, TRANSACTION_OPERATIONS_MAX, Compare, Condition, Simple, Transaction
 
 T = TypeVar("T")
 
@@ -26,6 +26,8 @@ _CONVERSION_ERRORS: Final = (TypeError, ValueError, OverflowError, ArithmeticErr
 
 SECONDS_MAX: Final = 10.0 * 365 * 24 * 3600
 """Longer timeouts are clamped to this."""
+
+_COMPARE_CHOICES: Final = tuple((field, get_args(get_type_hints(Compare)[field])) for field in ("target", "relation"))
 
 
 def as_int(value: object, name: str, *, least: int = 0, most: float = REVISION_MAX) -> int:
@@ -123,12 +125,21 @@ def as_pairs(value: Iterable[Any], name: str) -> list[tuple[Any, Any]]:
 def make_transaction(
     conditions: Sequence[Condition], then: Sequence[Simple], otherwise: Sequence[Simple] = ()
 ) -> Transaction:
-    """Build a `Transaction`. Raises `TooLarge` if it has too many conditions and operations."""
+    """Build a `Transaction`. Raises `TooLarge` if it is too long, and `InvalidArgument` for a mistyped `Compare`."""
     parts = (as_tuple(conditions, "conditions"), as_tuple(then, "then"), as_tuple(otherwise, "otherwise"))
     count = sum(map(len, parts))
     if count > TRANSACTION_OPERATIONS_MAX:
         raise TooLarge(f"a transaction has at most {TRANSACTION_OPERATIONS_MAX} conditions and operations, not {count}")
+    for condition in parts[0]:
+        if isinstance(condition, Compare):
+            _check_comparison(condition)
     return Transaction(*parts)
+
+
+def _check_comparison(comparison: Compare) -> None:
+    for field, choices in _COMPARE_CHOICES:
+        if (given := getattr(comparison, field)) not in choices:
+            raise InvalidArgument(f"a comparison's {field} must be one of {', '.join(choices)}, not {given!r}")
 
 
 def to_encodable(value: Any) -> Any:

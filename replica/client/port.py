@@ -60,6 +60,11 @@ def open_port(url: str, options: PortOptions) -> Port:
         if url.partition(":")[2][:1] in {*":0123456789"}:
             # Malformed endpoints: their parser gives the better error message.
             return GrpcPort(url, options)
+        if scheme in {"http", "https"}:  # as etcd's clients write endpoints
+            raise InvalidArgument(
+                f"unknown URL scheme {scheme}: write the replicas' addresses without {scheme}://, "
+                "as host:port,host:port"
+            )
         known = ", ".join(f"{name}:" for name in sorted({"synod", *found}))
         raise InvalidArgument(f"unknown URL scheme {scheme}: (known: {known} and plain host:port)")
     factory: PortFactory = found[scheme].load()

@@ -18,6 +18,7 @@ import pytest
 from replica.client import (
     AsyncStore,
     Closed,
+    Compare,
     ConditionFailed,
     Conflict,
     InvalidArgument,
@@ -227,6 +228,24 @@ def test_a_pickled_store_has_a_session_of_its_own(store, cluster):
 def test_other_schemes_are_found_by_their_entry_points():
     with pytest.raises(InvalidArgument, match="nosuch"):
         connect("nosuch:thing")
+
+
+@pytest.mark.parametrize("scheme", ["http", "https"])
+def test_an_endpoint_in_the_form_of_etcd_is_rejected_with_the_correct_form(scheme):
+    with pytest.raises(InvalidArgument, match=f"without {scheme}://, as host:port,host:port"):
+        connect(f"{scheme}://127.0.0.1:7001")
+
+
+@pytest.mark.parametrize(
+    ("target", "relation", "message"),
+    [
+        ("mod", "==", "relation must be one of =, !=, <, >, not '=='"),
+        ("mod_revision", "=", "target must be one of value, version, create, mod, exists, not 'mod_revision'"),
+    ],
+)
+def test_a_mistyped_comparison_is_rejected_with_the_valid_choices(target, relation, message):
+    with connect("memory:") as store, pytest.raises(InvalidArgument, match=message):
+        store.transaction([Compare("key", target, relation, 1)], [])
 
 
 # ------------------------------------------------------------------------------------------------------------ forks
