@@ -10,8 +10,10 @@ import subprocess
 import sys
 import threading
 import time
+import tomllib
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from importlib import metadata
 from pathlib import Path
 
 import grpc
@@ -283,10 +285,23 @@ def test_a_cluster_of_the_last_release_is_upgraded_joined_repaired_and_restored_
             assert int(store.get("written").value) == written[-1]
 
 
+def write_entry_points(sources):
+    """Give mounted code its own entry points, because the image's may name modules that this code does not have."""
+    groups = tomllib.loads((sources / "pyproject.toml").read_text())["project"]["entry-points"]
+    lines = []
+    for group, entries in groups.items():
+        lines += [f"[{group}]", *(f"{name} = {target}" for name, target in entries.items())]
+    directory = sources / "synod-0.dist-info"
+    directory.mkdir()
+    (directory / "METADATA").write_text(metadata.distribution("synod").read_text("METADATA"))
+    (directory / "entry_points.txt").write_text("\n".join(lines))
+
+
 @contextmanager
 def last_release(project, sources, files):
     """Make the project use the last release's Compose files and code. The code is mounted, to save a build."""
-    extract_commit(sources, PREVIOUS, "synod", "replica", "deploy")
+    extract_commit(sources, PREVIOUS, "synod", "replica", "deploy", "pyproject.toml")
+    write_entry_points(sources)
     on_host("chmod", "-R", "a+rwX", str(sources))  # for its bytecode
     mounted = {
         "volumes": [f"{sources}:/release"],
