@@ -20,7 +20,6 @@ from replica.metadata.identifiers import padded_native_id
 from replica.metadata.lifecycle.records import Begin, Fork
 from replica.metadata.model import RUN_TYPE, Execution
 from replica.metadata.storage.index_keys import entry_owner
-from replica.metadata.storage.keys import type_number
 from replica.metadata.storage.transaction import TransactionBuilder
 
 SOURCE_TAG: Final = "synod.fork.source"
@@ -113,13 +112,10 @@ async def read_forks(backend: Backend, sources: Iterable[Execution], revision: i
 
 async def has_new_forks(backend: Backend, txn: TransactionBuilder, source: Execution, revision: int) -> bool:
     """Return True if a run was forked after a revision. Otherwise require that it is not forked before the commit."""
-    if source.type == RUN_TYPE:  # as every fork is, so its id saves a request
-        run_type = type_number(source.id)
-    elif typedef := await backend.types.find_type("execution", RUN_TYPE, revision):
-        run_type = typedef.number
-    else:
+    typedef = await backend.types.find_type("execution", RUN_TYPE, revision)
+    if typedef is None:
         return False
-    prefix = backend.keys.tagged_with(run_type, SOURCE_TAG, source.mlflow_id)
+    prefix = backend.keys.tagged_with(typedef.number, SOURCE_TAG, source.mlflow_id)
     if txn.stale:  # a first attempt spends no request on what its commit checks
         txn.require_prefix_unchanged(prefix, since=revision)
         return False
