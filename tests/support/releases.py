@@ -12,7 +12,9 @@ import os
 import subprocess
 import sys
 import tarfile
+import tomllib
 from collections.abc import Iterator
+from importlib import metadata
 from io import BytesIO
 from pathlib import Path
 from typing import Final
@@ -71,6 +73,18 @@ def extract_commit(directory: Path, commit: str, *paths: str) -> None:
         files.extractall(directory, filter="data")
 
 
+def write_entry_points(sources: Path, commit: str) -> None:
+    """Give a release's sources its own entry points. The installed ones may name modules that it does not have."""
+    project = subprocess.check_output(["git", "-C", str(_ROOT), "show", f"{commit}:pyproject.toml"], text=True)
+    lines = []
+    for group, entries in tomllib.loads(project)["project"]["entry-points"].items():
+        lines += [f"[{group}]", *(f"{name} = {target}" for name, target in entries.items())]
+    directory = sources / "synod-0.dist-info"
+    directory.mkdir(exist_ok=True)
+    (directory / "METADATA").write_text(metadata.distribution("synod").read_text("METADATA") or "")
+    (directory / "entry_points.txt").write_text("\n".join(lines))
+
+
 def _share_bytecode(sources: Path, cache: Path) -> None:
     """Link each ``__pycache__`` under ``sources`` into ``cache``. Compiling a release takes seconds."""
     for package in sources.rglob("__init__.py"):
@@ -87,6 +101,7 @@ def released_sources(directory: Path, commit: str = RELEASED) -> Path:
         extract_commit(directory, commit, "replica", "deploy", "bench", *facade)
     except (OSError, subprocess.CalledProcessError) as error:
         pytest.skip(f"release {commit} is not in this checkout's history: {error}")
+    write_entry_points(directory, commit)
     if CACHE_VARIABLE in os.environ:
         _share_bytecode(directory, Path(os.environ[CACHE_VARIABLE], commit))
     return directory

@@ -50,8 +50,12 @@ def test_a_rule_for_a_model_that_does_not_exist_gives_a_warning(protected, caplo
     assert "nett" in [rule.model for rule in admin.md.protection().rules]
 
 
-def test_a_local_store_says_that_protection_needs_a_cluster(tmp_path):
-    with connect(f"local:{tmp_path}/store", timeout_s=60) as store, pytest.raises(Unsupported, match="needs a cluster"):
+def test_a_local_store_says_that_protection_needs_a_cluster(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("local-store")  # it stays, because the replica outlives its last client
+    with (
+        connect(f"local:{directory}/store", timeout_s=60) as store,
+        pytest.raises(Unsupported, match="needs a cluster"),
+    ):
         Metadata(store).protect("production")
 
 

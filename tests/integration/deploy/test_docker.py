@@ -10,10 +10,8 @@ import subprocess
 import sys
 import threading
 import time
-import tomllib
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
-from importlib import metadata
 from pathlib import Path
 
 import grpc
@@ -26,7 +24,7 @@ from replica.wire.etcd import rpc_pb2 as pb
 from tests.support.compose import TIMEOUT_S, Project, compose_program, copy_checkout, removing
 from tests.support.containers import BASE, PROJECT, PYTHON, engine, image_skip_reason
 from tests.support.docs import DOCS, shell_blocks
-from tests.support.releases import PREVIOUS, extract_commit
+from tests.support.releases import PREVIOUS, extract_commit, write_entry_points
 
 pytestmark = [pytest.mark.docker, pytest.mark.timeout(2400)]
 
@@ -285,23 +283,11 @@ def test_a_cluster_of_the_last_release_is_upgraded_joined_repaired_and_restored_
             assert int(store.get("written").value) == written[-1]
 
 
-def write_entry_points(sources):
-    """Give mounted code its own entry points, because the image's may name modules that this code does not have."""
-    groups = tomllib.loads((sources / "pyproject.toml").read_text())["project"]["entry-points"]
-    lines = []
-    for group, entries in groups.items():
-        lines += [f"[{group}]", *(f"{name} = {target}" for name, target in entries.items())]
-    directory = sources / "synod-0.dist-info"
-    directory.mkdir()
-    (directory / "METADATA").write_text(metadata.distribution("synod").read_text("METADATA"))
-    (directory / "entry_points.txt").write_text("\n".join(lines))
-
-
 @contextmanager
 def last_release(project, sources, files):
     """Make the project use the last release's Compose files and code. The code is mounted, to save a build."""
-    extract_commit(sources, PREVIOUS, "synod", "replica", "deploy", "pyproject.toml")
-    write_entry_points(sources)
+    extract_commit(sources, PREVIOUS, "synod", "replica", "deploy")
+    write_entry_points(sources, PREVIOUS)
     on_host("chmod", "-R", "a+rwX", str(sources))  # for its bytecode
     mounted = {
         "volumes": [f"{sources}:/release"],
