@@ -86,7 +86,7 @@ async def test_the_tutorials_best_checkpoint_is_promoted_in_the_browser(visit, s
     def run(program):
         subprocess.run([sys.executable, "-c", "import synod\n" + program], cwd=tmp_path, env=environment, check=True)
 
-    sweep, _, verification = blocks("ml-engineer.md", "python")
+    (sweep,) = blocks("ml-engineer.md", "python")
     await page.open("/compare")  # a page that does not follow the sweep
     await asyncio.to_thread(run, sweep)
     await page.open("/runs")
@@ -111,7 +111,7 @@ async def test_the_tutorials_best_checkpoint_is_promoted_in_the_browser(visit, s
     await page.type("#changes input[name=alias]", "line@production\n")
     await page.wait("!!changes.querySelector('.alias')", "promoted")
     assert (await md.resolve("line@production")).step == 2
-    await asyncio.to_thread(run, verification)
+    await asyncio.to_thread(run, 'assert synod.download("line@production").read_text() == "2.501"')
 
 
 async def test_an_attempt_becomes_a_fork_whose_plots_have_the_shared_beginning(visit):
