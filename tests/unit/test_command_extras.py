@@ -102,9 +102,9 @@ def test_every_command_needs_only_its_extra():
 
 def test_the_pages_name_the_extras():
     for extras, page in (*COMMANDS.values(), *FEATURES.values()):
-        text = (ROOT / f"docs/how-to/{page}.md").read_text(encoding="utf-8")
+        text = (ROOT / f"docs/how-to/{page}.md").read_text(encoding="utf-8").replace("](../reference/extras.md)", "")
         for extra in extras.split(","):
-            assert re.search(rf"extra\s`{extra}`|`{extra}`\sextra", text), (extra, page)
+            assert re.search(rf"extras?\s(?:`\w+`\sand\s)?`{extra}`|`{extra}`\sextra", text), (extra, page)
 
 
 def test_a_lazy_import_through_another_package_is_found(tmp_path):
