@@ -3,6 +3,7 @@
 import asyncio
 import os
 import shutil
+import socket
 import subprocess
 import sys
 import tomllib
@@ -66,6 +67,10 @@ class Site:
     def __init__(self, directory, cleanup):
         self.directory, self._cleanup, self._replicas = directory, cleanup, []
         *ports, vision, nlp = free_ports(8)
+        for port in ports:  # while the replicas are down, no other test may take their ports
+            holder = cleanup.enter_context(socket.socket())
+            holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            holder.bind(("127.0.0.1", port))
         self.consoles = {"vision": vision, "nlp": nlp}
         members = [
             {"replica": n + 1, "peer": f"127.0.0.1:{ports[n]}", "client": f"127.0.0.1:{ports[n + 3]}"} for n in range(3)
