@@ -15,8 +15,10 @@ from replica.client import AsyncStore
 from replica.metadata.backup.creation import describe_foreign
 from replica.metadata.backup.owners import PINNED_OWNER
 from replica.metadata.backup.repository import BackupError, CatalogEntry, Repository, Snapshot
+from replica.metadata.backup.saved_views import read_views
 from replica.metadata.backup.trace_files import TRACES
 from replica.metadata.storage.addresses import root_uri
+from replica.metadata.storage.database import Database
 from replica.metadata.store import AsyncMetadata
 from replica.metadata.sync import Metadata
 from replica.metadata.traces.store import TraceStore
@@ -47,6 +49,7 @@ def extract_store(backups: CompleteBackups, name: str, prefix: str) -> Iterator[
             origin, left_out = store.call(partial(_export, prefix, revision, trace_root, directory / "records"))
             protects_versions = Metadata(store, prefix=prefix).freeze_versions(None) or msgspec.UNSET
             protected = Metadata(store, prefix=prefix).protection().rules or msgspec.UNSET
+            views = store.call(lambda inner: read_views(Database(inner, prefix=prefix), revision))
         problems += left_out
         repository = Repository(directory / "repository", base=backups.repository)
         with (directory / "records").open("rb") as lines:
@@ -64,7 +67,7 @@ def extract_store(backups: CompleteBackups, name: str, prefix: str) -> Iterator[
             problems=problems,
             protects_versions=protects_versions,
             protected=protected,
-        )
+        ).with_views(views)
         repository.write_file(f"snapshots/{name}.json", msgspec.json.encode(snapshot))
         yield repository
 

@@ -158,8 +158,7 @@ class SnapshotWriter:
             problems=report.problems,
             protects_versions=protection or msgspec.UNSET,
             protected=rules or msgspec.UNSET,
-            views=views or msgspec.UNSET,
-        )
+        ).with_views(views)
         report.snapshot = await asyncio.to_thread(repository.add_snapshot, snapshot)
         digests = {file.digest for entry in entries for file in entry.files}
         report.files, report.copied_files = len(digests), len(digests & repository.written.keys())

@@ -42,7 +42,8 @@ from replica.metadata.storage.saved_views import SavedView
 T = TypeVar("T")
 
 FORMAT: Final = "synod-metadata-backup"
-VERSION: Final = 1
+VERSION: Final = 2
+"""Format 2 adds saved views. Release 0.6.0 refuses it, so a snapshot without any keeps format 1."""
 
 PART_BYTES: Final = 256 << 10
 """The mean size of a part before compression."""
@@ -86,7 +87,7 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     """One backup of a store."""
 
     format: str = FORMAT
-    version: int = VERSION
+    version: int = 1
     origin: str
     revision: int
     root: str
@@ -103,6 +104,10 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     """Likewise, the protected aliases and stages."""
     views: list[SavedView] | msgspec.UnsetType = msgspec.UNSET
     """The console's saved views, if it has any."""
+
+    def with_views(self, views: list[SavedView]) -> Snapshot:
+        """Return the snapshot with saved views, in the earliest format that can hold them."""
+        return msgspec.structs.replace(self, version=2, views=views) if views else self
 
 
 class _Format(msgspec.Struct):

@@ -114,7 +114,7 @@ def test_the_files_are_relocated(sample, released_store, tmp_path):
 
 @pytest.mark.parametrize("version", range(1, BACKUP_VERSION + 1))
 async def test_a_metadata_backup_of_each_format_is_restored_into_a_cluster(tmp_path, version):
-    """The samples are backups of the file store of 0.3.0."""
+    """The samples have the contents of the file store of 0.3.0. That of format 2 also has a saved view."""
     extract(Path(releases.__file__).parents[1] / "metadata-backup" / f"{version}.tar.xz", tmp_path)
     async with nodes(tmp_path) as cluster:
         await cluster.start()

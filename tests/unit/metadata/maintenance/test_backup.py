@@ -268,7 +268,7 @@ def test_damaged_metadata_is_refused_before_anything_is_restored(md, team, backu
         with pytest.raises(ContentError, match="damaged"):
             team.restore(backup)
         path.write_bytes(intact)
-    for changes, message in [({"records": []}, "incomplete"), ({"version": 2}, "reads up to 1")]:
+    for changes, message in [({"records": []}, "incomplete"), ({"version": 3}, "reads up to 2")]:
         Repository(backup).add_snapshot(msgspec.structs.replace(snapshot, **changes))
         with pytest.raises(BackupError, match=message):
             team.restore(backup)

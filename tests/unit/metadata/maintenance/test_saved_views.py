@@ -1,8 +1,13 @@
 """A backup has the console's saved views, and a restore points them at the restored objects."""
 
+import tarfile
 from functools import partial
+from pathlib import Path
 
 import msgspec
+
+from replica.metadata.backup.repository import Repository
+from tests import formats
 
 from .test_restore import call
 
@@ -50,3 +55,19 @@ def test_views_are_restored_with_the_ids_that_their_objects_get(md, team, tmp_pa
     }
     assert [conflict.split("'")[1] for conflict in report.conflicts] == ["gone", "taken"]
     assert team.restore(tmp_path / "backup").imported.there["saved views"] == 3
+
+
+def test_only_a_snapshot_with_views_has_the_format_that_release_0_6_0_refuses(md, tmp_path):
+    def version():
+        return Repository(tmp_path / "backup").read_snapshot(md.backup(tmp_path / "backup").snapshot).version
+
+    assert version() == 1
+    save(md, "all", "/runs")
+    assert version() == 2
+
+
+def test_the_view_in_the_sample_of_format_2_is_restored(md, tmp_path):
+    with tarfile.open(Path(formats.__file__).parent / "metadata-backup/2.tar.xz") as packed:
+        packed.extractall(tmp_path, filter="data")
+    assert md.restore(tmp_path / "backup").imported.conflicts == []
+    assert views(md) == {"by name": "/runs?order=name"}
