@@ -135,6 +135,15 @@ class TraceFiles:
         """Return the spans that a client has uploaded as a file, or None if there is no such file."""
         return self.read_spans_at(f"{self.upload_directory(record)}/{UPLOADED_SPANS}")
 
+    def has_other_spans(self, record: TraceRecord, content: bytes) -> bool:
+        """Return True if a trace's ``traces.json`` exists with another content."""
+        try:
+            return self.read(self.upload_path(record, UPLOADED_SPANS)) != content
+        except NoData:
+            return False
+        except InvalidValue:  # it is too large to read
+            return True
+
     def read_spans_at(self, path: str) -> list[Span] | None:
         """Like `read_uploaded_spans`, given the file's path."""
         try:

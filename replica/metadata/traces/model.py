@@ -151,7 +151,10 @@ class TraceRecord(msgspec.Struct, omit_defaults=True):
     external_root: str = ""
     """Where files of it were written, if that was not the cluster's recorded root. Release 0.5.0 drops it."""
     replacements: int = 0
-    """How often a client has overwritten its uploaded spans, which tells a search index to read them again."""
+    """How often its uploaded spans were overwritten, which tells a search index to read them again.
+
+    It holds none of the trace's data. Release 0.6.0 drops it when it changes the record.
+    """
 
 
 def parse_json(text: Any) -> Any:

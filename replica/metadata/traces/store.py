@@ -19,7 +19,7 @@ from replica.metadata.batching import map_concurrently
 from replica.metadata.storage.addresses import root_uri
 from replica.metadata.storage.database import Database
 from replica.metadata.storage.transaction import TransactionBuilder
-from replica.metadata.traces.files import TRACE_BYTES_MAX, TraceFiles, digest_of, merge_spans
+from replica.metadata.traces.files import TRACE_BYTES_MAX, UPLOADED_SPANS, TraceFiles, digest_of, merge_spans
 from replica.metadata.traces.model import COST, DERIVED_TAGS, TOKEN_USAGE, Span, SpanBatch, Trace, TraceRecord
 from replica.metadata.traces.records import TraceTable, decode_record
 
@@ -180,6 +180,9 @@ class TraceStore:
             has_usage=TOKEN_USAGE in trace.info.metadata or COST in trace.info.metadata,
             replacements=before.replacements if before else 0,
         )
+        uploaded = trace.files.get(UPLOADED_SPANS)
+        if before and uploaded is not None and await asyncio.to_thread(self.files.has_other_spans, record, uploaded):
+            record.replacements += 1
         if trace.files:
             await asyncio.to_thread(self.files.write_uploads, record, trace.files)
         digests = [digest_of(msgspec.json.encode(spans))] if spans else []

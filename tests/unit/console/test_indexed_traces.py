@@ -15,6 +15,7 @@ from replica.metadata.mlflow.traces import span_index, trigrams
 from replica.metadata.mlflow.traces.conventions import span_field
 from replica.metadata.mlflow.traces.query import GRAMMAR, SPAN_LABELS, TraceFilter, span_content, span_value
 from replica.metadata.query.like import compile_like, literal_parts
+from replica.metadata.traces.model import Trace, TraceInfo
 from replica.metadata.traces.records import TraceTable
 from replica.metadata.traces.store import open_traces
 from tests.support.index_faults import stalled
@@ -155,6 +156,17 @@ async def test_a_replaced_file_of_spans_is_indexed_again(site):
             await site.near.http.put(f"{FILES}{directory}/traces.json", json={"spans": [spans[0] | {"name": name}]})
             assert await site.other.search(f"span.name = '{name}'") == [trace]
         assert await site.other.search("span.name = 'old'") == []
+
+
+async def test_a_file_of_spans_that_an_import_replaces_is_indexed_again(site):
+    await site.other.export(span(TWO))
+    (uploaded,) = (await site.http.get(V3 + "get-trace-artifact", params={"request_id": TWO})).json()["spans"]
+    traces = await open_traces(site.md.backend, site.root)
+    for name, changes in [("old", 1), ("new", 1), ("new", 0)]:
+        files = {"traces.json": json.dumps({"spans": [uploaded | {"name": name}]}).encode()}
+        trace = Trace(TraceInfo(trace_id=ONE, time_ms=1), [], files)
+        written = await traces.write_all(int(site.experiment), [trace])
+        assert (await site.other.search(f"span.name = '{name}'"), written) == ([ONE], changes)
 
 
 async def test_a_first_search_of_spans_stops_reading_when_its_page_is_full(site, monkeypatch):

@@ -4,6 +4,8 @@ import base64
 import json
 from pathlib import Path
 
+import pytest
+
 from replica.client import connect_async
 from replica.metadata import AsyncMetadata
 from replica.metadata.traces.check import record_faults
@@ -13,6 +15,8 @@ from replica.metadata.traces.store import open_traces
 from tests.support.traces import read_traces
 
 SAMPLE = Path(__file__).parents[2] / "formats/metadata/traces-3.json"
+REPLACED = SAMPLE.with_name("replaced-trace-3.json")
+"""The trace's record with the optional fields of later releases."""
 
 ASSESSMENT = Assessment(
     assessment_id="a-2",
@@ -60,8 +64,11 @@ CHILD = Span(
 TRACE = Trace(INFO, [Span(trace_id=b"t" * 16, span_id=b"r" * 8), CHILD], {"attachments/image": b"pixels"})
 
 
-async def test_the_sample_is_read_whole_and_matches_its_indexes(tmp_path):
+@pytest.mark.parametrize("is_replaced", [False, True])
+async def test_the_sample_is_read_whole_and_matches_its_indexes(tmp_path, is_replaced):
     sample = json.loads(SAMPLE.read_bytes())
+    if is_replaced:
+        sample["keys"] |= json.loads(REPLACED.read_bytes())
     for name, content in sample["files"].items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_bytes(base64.b64decode(content))
@@ -72,6 +79,8 @@ async def test_the_sample_is_read_whole_and_matches_its_indexes(tmp_path):
             await store.put(key, value)
         traces, revision = await open_traces(md.backend, tmp_path), await md.revision()
         assert [trace async for _, trace in read_traces(traces, revision)] == [TRACE]
+        (record,), _ = await traces.table.read([INFO.trace_id])
+        assert (record.external_root, record.replacements) == (("file:///laptop/", 2) if is_replaced else ("", 0))
         assert [fault async for fault in record_faults(md.backend.db, revision)] == []
         (links,) = await store.range(traces.table.keys.links("tr-late")).all()
         assert decode_links(links) == PendingLinks(INFO.runs, 4000)

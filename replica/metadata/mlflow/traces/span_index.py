@@ -2,7 +2,7 @@
 
 A span file never changes, so a trace's rows stay valid while its record names the same files, and a further file adds
 to them. An uploaded ``traces.json`` changes no record: each search looks for those that incomplete traces still await.
-Only an upload that overwrites one changes the record.
+Only an upload or an import that overwrites one changes the record.
 """
 
 from __future__ import annotations
