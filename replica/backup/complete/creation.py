@@ -30,7 +30,7 @@ from replica.metadata.maintenance import to_root
 from replica.metadata.model import Artifact
 from replica.metadata.pin_check import find_pin_mismatches
 from replica.metadata.storage.addresses import ROOT_VARIABLE, root_uri
-from replica.metadata.storage.artifact_root import RootAccess, RootLocator
+from replica.metadata.storage.artifact_root import RootAccess, RootLocator, describe_overridden_root
 from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.database import Database
 from replica.metadata.storage.discovery import find_prefixes
@@ -259,6 +259,8 @@ class CompleteBackup:
         if live is not None:
             record = live.call(lambda inner: RootLocator(inner, prefix).recorded()) or record
             rewritten = live.call(partial(_find_rewritten, prefix, saved.mismatched))
+        if not self._artifacts and (warning := describe_overridden_root(record)):
+            self._report.warnings.append(f"{prefix} {warning}")
         required = [root, record.root or root, *self._included]
         gaps = [gap for gap in saved.gaps if not gap.problem or all(path_in(top, gap.uri) is None for top in required)]
         external = {gap.problem for gap in gaps if gap.problem}.difference(rewritten)

@@ -132,7 +132,9 @@ def backup(
     ):
         check_source(metadata, "backed up")
         limit = None if scrub_mib is None else scrub_mib << 20
-        report = metadata.backup(destination, include=include, verify=verify, progress=progress, scrub_bytes=limit)
+        report = metadata.backup(
+            destination, artifacts=artifacts, include=include, verify=verify, progress=progress, scrub_bytes=limit
+        )
     for warning in report.scrub.warnings:
         click.echo(printable(f"Warning: {warning}"), err=True)
     lines = [

@@ -9,7 +9,9 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from replica.metadata.arguments import as_int, as_tuple
+from replica.metadata.errors import logger
 from replica.metadata.maintenance import Location, to_root
+from replica.metadata.storage.artifact_root import describe_overridden_root
 from replica.metadata.store import AsyncMetadata
 
 if TYPE_CHECKING:
@@ -49,6 +51,9 @@ async def backup(
 
     limit = SCRUB_BYTES if scrub_bytes is None else as_int(scrub_bytes, "scrub_bytes", least=0)
     root, options = await self.backend.db.artifact_root.locate(artifacts and to_root(artifacts), storage_options)
+    recorded = await self.backend.db.artifact_root.recorded(refresh=False)
+    if not artifacts and (warning := describe_overridden_root(recorded)):
+        logger.warning("%s", warning)
     roots = [root, *map(to_root, as_tuple(include, "include"))]
     repository = Repository(destination, storage_options)
     return await SnapshotWriter(self, repository, roots, options, verify=verify).run(progress, limit)

@@ -31,6 +31,7 @@ from replica.datasets.content.publishing import console_upload
 from replica.datasets.content.storage import console_client
 from replica.datasets.content.storage.http_connections import HttpConnections
 from replica.metadata import NotFound
+from replica.metadata.lifecycle.experiments import read_artifact_uri
 from replica.metadata.storage import artifact_root
 from replica.metadata.tracking.connections import CONNECTIONS
 from replica.node.clients.access import hash_token
@@ -545,3 +546,23 @@ def test_a_bucket_is_reached_presigned_or_else_through_the_console(site, monkeyp
         assert not client.list_multipart_uploads(Bucket=BUCKET).get("Uploads")
         assert not [each for each in client.list_objects_v2(Bucket=BUCKET).get("Contents", ()) if each["Size"]]
         client.close()
+
+
+def test_files_without_a_record_are_downloaded_although_the_client_has_a_root_of_its_own(site, monkeypatch, caplog):
+    url, stop = site.console()
+    site.record(url)
+    with site.run() as run:
+        run.log_artifact(b"new", "d/logged")
+    md = site.metadata()
+
+    async def directory(store):
+        inner = md._inner(store)
+        return await read_artifact_uri(inner.backend, await inner.get(run.id), await inner.revision())
+
+    site.write(site.root / md.store.call(directory).removeprefix("mlflow-artifacts:/") / "d/imported", b"old")
+    monkeypatch.setenv("SYNOD_ARTIFACTS", str(site.directory / "laptop"))
+    assert contents(site.download(run.id, "d")) == {"logged": b"new", "imported": b"old"}
+    stop()
+    with pytest.raises(NotFound):
+        site.download(run.id, "d/imported")
+    assert "cannot be listed" in caplog.text

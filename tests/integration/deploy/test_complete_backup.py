@@ -35,6 +35,7 @@ from tests.support.restores import restorable_store
 from tests.support.traces import read_traces
 from tests.unit.metadata.maintenance.support import NOTES, content_of, files_in, train
 from tests.unit.metadata.maintenance.test_backup import upload
+from tests.unit.metadata.maintenance.test_saved_views import save, views
 
 from .test_restore import synod
 
@@ -138,6 +139,7 @@ def test_one_store_is_taken_from_a_complete_backup_without_the_others_files(clus
     add_trace(nlp)
     nlp.define_type("Data")
     nlp.put_artifact("Data", uri=str(root / "stores"))
+    save(nlp, "all", "/runs")
     traces, name = traces_of(nlp), back_up()["snapshot"]
     shutil.rmtree(root)
     assert synod("md restore backup --list").stdout.split() == [name]
@@ -145,6 +147,7 @@ def test_one_store_is_taken_from_a_complete_backup_without_the_others_files(clus
     assert "another key prefix" in synod("md restore backup --from-prefix nlp/ --prefix copy/", 1).stdout
     copy = Metadata(vision.store, prefix="copy/")
     assert (content_of(copy.resolve("net@best")), traces_of(copy)) == (b"other0", traces)
+    assert views(copy) == {"all": "/runs"}
     assert b"weights0" not in files_in(root).values()
     synod("md restore backup --prefix vision/")
     assert ([run.name for run in vision.find("Train")], vision.check_files().faults) == (["a"], [])
@@ -536,3 +539,26 @@ def test_only_the_traces_in_a_members_own_root_may_be_missing(vision, root, tmp_
     next(root.rglob("*.json.gz")).unlink()
     (problem,) = back_up("--allow-missing-external", 1)["problems"]
     assert problem.startswith("shared/ trace")
+
+
+@pytest.mark.heavy
+def test_backups_warn_if_the_environment_overrides_the_recorded_root(cluster, vision, root, tmp_path, caplog):
+    (tmp_path / "shared").mkdir()
+    synod(f"md root {tmp_path / 'shared'} --prefix vision/")
+    (warning,) = back_up()["warnings"]
+    assert warning.startswith(f"vision/ SYNOD_ARTIFACTS is {root}")
+    assert back_up(f"--artifacts {root}")["warnings"] == []
+    synod(f"md backup one --prefix vision/ --artifacts {root}")
+    assert "SYNOD_ARTIFACTS" not in caplog.text
+    Metadata(cluster.connect(), prefix="vision/").backup(tmp_path / "one")
+    assert warning.removeprefix("vision/ ") in caplog.text
+
+
+@pytest.mark.heavy
+def test_a_store_with_a_corrupt_key_fails_the_backup_and_spares_the_other_stores(vision):
+    train(Metadata(vision.store, prefix="nlp/"), "b", b"other")
+    objects = vision.store.call(lambda inner: inner.range(prefix=vision._inner(inner).keys.objects).all())
+    vision.store.put(objects[0].key, b"\xc1")
+    (problem,) = back_up(status=1)["problems"]
+    assert problem.startswith("vision/")
+    assert blob_of(b"other0")

@@ -23,7 +23,7 @@ from replica.metadata.assets.file_tree import (
 )
 from replica.metadata.assets.mounted_versions import find_mounting_run
 from replica.metadata.backend import BackendOwner
-from replica.metadata.errors import NotFound
+from replica.metadata.errors import NotFound, logger
 from replica.metadata.identifiers import PROXY
 from replica.metadata.lifecycle.run_directories import read_run_directory
 from replica.metadata.lifecycle.stored_runs import StoredRuns
@@ -107,19 +107,33 @@ class TreeSelector:
 
     async def _unrecorded(self, run: Execution, path: str, files: Container[str]) -> dict[str, Source]:
         """List the files at a path of the run's directory that no artifact has, as after an import."""
-        from replica.datasets.content.errors import AccessDenied
+        from replica.datasets.content.errors import ContentError
         from replica.datasets.content.storage.drivers import is_chained
         from replica.datasets.content.storage.sources import Source, is_web
 
         uri, _, is_layer = await read_run_directory(self._backend, run, self._revision)
         if not is_layer or ".." in unquote(uri).split("/") or is_chained(uri) or is_web(uri):
             return {}
-        if uri.startswith(PROXY):
-            directory = Source(self._root, self._options).child(unquote(uri.removeprefix(PROXY)).strip("/"))
-        elif re.match(r"/|file:/|\w+://", uri):
-            directory = Source(uri, self._options)
-        else:
+        if not uri.startswith(PROXY):
+            is_location = re.match(r"/|file:/|\w+://", uri)
+            return await self._list_unrecorded(Source(uri, self._options), path, files) if is_location else {}
+        inner = unquote(uri.removeprefix(PROXY)).strip("/")
+        found = await self._list_unrecorded(Source(self._root, self._options).child(inner), path, files)
+        recorded = await self._backend.db.artifact_root.recorded(refresh=False)
+        if found or recorded is None or recorded.root == self._root:
+            return found
+        # MLflow's uploads are in the recorded root. This client's root may be a copy of that, or only its own.
+        try:
+            return await self._list_unrecorded(Source(recorded.root, self._options).child(inner), path, files)
+        except (ContentError, OSError, ImportError) as error:
+            logger.warning(
+                "the store's artifact root cannot be listed, so files of %s may be left out: %s", run.label, error
+            )
             return {}
+
+    async def _list_unrecorded(self, directory: Source, path: str, files: Container[str]) -> dict[str, Source]:
+        from replica.datasets.content.errors import AccessDenied
+
         try:
             names = await asyncio.to_thread(_list_names, directory, path)
         except AccessDenied:
