@@ -1,9 +1,11 @@
 """Traces and prompts in imports from MLflow, and in exports."""
 
+import asyncio
 import shutil
 
 import pytest
 
+from replica.client import connect_async
 from replica.metadata import AsyncMetadata
 from replica.metadata.traces.store import open_traces
 from replica.metadata.transfer import export, import_records, read_lines, write_lines
@@ -115,3 +117,15 @@ async def test_an_export_of_format_3_is_read(store):
     trace = (await read_traces(store.metadata))["tr-1"]
     assert ([span.name for span in trace.spans], trace.files) == (["answer"], {"attachments/a": b"\xff"})
     assert (await store.runs.info(trace.info.runs[0])).run_name == "native"
+
+
+def test_an_export_that_is_unfinished_when_its_loop_ends_is_closed_without_an_error():
+    errors, unfinished = [], []
+
+    async def begin():
+        asyncio.get_running_loop().set_exception_handler(lambda _loop, context: errors.append(context))
+        unfinished.append(export(AsyncMetadata(connect_async("memory:"))))
+        await anext(unfinished[0])
+
+    asyncio.run(begin())
+    assert errors == []
