@@ -108,6 +108,11 @@ def test_the_plain_compose_file_builds_once_and_publishes_only_on_loopback() -> 
     assert all(port.startswith("127.0.0.1:") for service in services for port in service.get("ports", ()))
 
 
+def test_the_plain_compose_file_leaves_no_anonymous_volume_of_the_image() -> None:
+    services = [service for service in plain_compose_file()["services"].values() if service["image"] == "synod:local"]
+    assert all(any(volume.endswith(":/data") for volume in service["volumes"]) for service in services)
+
+
 def test_the_plain_compose_file_configures_three_replicas_of_one_cluster() -> None:
     found = plain_compose_file()
     replicas = [service for name, service in found["services"].items() if name.startswith("replica-")]
