@@ -191,6 +191,7 @@ def _missing(name: str) -> click.MissingParameter:
 
 def _list_or_import(file: Path | None, connection: dict[str, Any], *, importing: bool, as_json: bool) -> None:
     from deploy.security.cluster_tokens import describe_token, import_tokens, list_tokens
+    from replica.cli.encoding import format_token
 
     if importing and file is None:
         raise _missing("file")
@@ -203,8 +204,7 @@ def _list_or_import(file: Path | None, connection: dict[str, Any], *, importing:
         click.echo(json_text(rows))
         return
     for row in rows:
-        name, outcome = row.pop("name"), row.pop("outcome", "")
-        click.echo(printable(f"{name}: {outcome or '; '.join(f'{field} {value}' for field, value in row.items())}"))
+        click.echo(printable(f"{row['name']}: {row['outcome']}" if importing else format_token(row)))
 
 
 def _revoke_in_cluster(file: Path, name: str, connection: dict[str, Any], *, rotating: bool, as_json: bool) -> None:

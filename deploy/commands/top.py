@@ -21,6 +21,7 @@ from replica.cli.connection import connection_options
 from replica.cli.status import describe_health, table
 from replica.client.errors import InvalidArgument
 from replica.client.status import warnings_of
+from replica.client.transport.addresses import Addresses
 from replica.client.transport.grpc import parse_endpoints
 from replica.text.output import json_text
 from replica.wire.v1 import admin_pb2
@@ -173,7 +174,7 @@ def top(
     """
     access = admin.Access(authority=tls_authority, certificate=tls_certificate, key=tls_key, token=token)
     try:
-        sampler = Sampler(list(parse_endpoints(endpoints)), access)
+        sampler = Sampler(Addresses(endpoints, parse_endpoints).now(), access)
     except InvalidArgument as error:
         raise click.BadParameter(error.reason, param_hint="--endpoints") from None
     try:

@@ -470,7 +470,7 @@ def create_token(
 @auth_command(auth, "tokens")
 def list_own_tokens(cluster: Auth) -> Report:
     """List the tokens that you have created."""
-    from replica.cli.encoding import describe_token
+    from replica.cli.encoding import describe_token, format_token
     from replica.client import Unsupported
 
     try:
@@ -478,8 +478,7 @@ def list_own_tokens(cluster: Auth) -> Report:
     except Unsupported:  # below feature level 5
         token_roles = {}
     rows = [describe_token(each, with_role=True, roles=token_roles.get(each.name, ())) for each in cluster.own_tokens()]
-    settings = ("; ".join(f"{field} {value}" for field, value in row.items() if field != "name") for row in rows)
-    return rows, [f"{row['name']}: {text}" for row, text in zip(rows, settings, strict=True)]
+    return rows, list(map(format_token, rows))
 
 
 @auth_command(auth, "revoke-token")

@@ -12,6 +12,7 @@ from __future__ import annotations
 import base64
 import datetime as dt
 import os
+from collections.abc import Mapping
 from typing import Any, Final
 
 from replica.kv.auth.records import Token
@@ -114,3 +115,11 @@ def describe_token(token: Token, *, with_role: bool = False, roles: tuple[str, .
         if token.expires_at <= dt.datetime.now(dt.UTC).timestamp():
             facts["state"] = "expired"
     return facts
+
+
+def format_token(facts: Mapping[str, Any]) -> str:
+    """Return a result of `describe_token` as a line. A user's token has no right that the user lacks."""
+    settings = {field: value for field, value in facts.items() if field != "name"}
+    if "user" in settings and "role" in settings:
+        settings["role"] = f"at most {settings['role']}"
+    return f"{facts['name']}: {'; '.join(f'{field} {value}' for field, value in settings.items())}"

@@ -75,13 +75,13 @@ def add(
         with file_errors("No team was added: the files of a removed team of that name may be left"):
             store.call(partial(release_names, teams=names, record=root))
         for name in names:
-            _add_roles(store.auth, name)
+            has_maintainers = _add_roles(store.auth, name)
             recorded = store.call(partial(_add_store, name=name, root=root))
             roles, place = list(team_roles(name)), recorded and recorded.root
             facts.append({"name": name, "prefix": team_prefix(name), "roles": roles, "artifacts": place})
-            lines.append(
-                f"team {name}: prefix {team_prefix(name)}, roles {' and '.join(roles)}, files {place or 'private'}"
-            )
+            *others, last = [*roles, maintainer_role(name)] if has_maintainers else roles
+            listed = f"{', '.join(others)} and {last}"
+            lines.append(f"team {name}: prefix {team_prefix(name)}, roles {listed}, files {place or 'private'}")
         store.call(partial(warn_of_stale_records, prefix=team_prefix(names[0]) if root else "md/"))
         is_open = not store.auth.whoami().required
     if not all(each["artifacts"] for each in facts):
@@ -104,7 +104,8 @@ def _check_roles(records: AuthRecords, names: tuple[str, ...]) -> None:
             raise AuthChangeFailed(problem, AuthFailure.ROLE_EXISTS)
 
 
-def _add_roles(cluster: Auth, name: str) -> None:
+def _add_roles(cluster: Auth, name: str) -> bool:
+    """Create a team's roles, and return True if it has that of maintainers too."""
     from replica.client import AuthChangeFailed, Unsupported
     from replica.kv.operations import AuthFailure
 
@@ -116,6 +117,8 @@ def _add_roles(cluster: Auth, name: str) -> None:
             cluster.grant_permission(role, permission.access, prefix=permission.key)
     with suppress(Unsupported, AuthChangeFailed):  # `add-member --maintainer` reports these
         _add_maintainer_role(cluster, name)
+        return True
+    return False
 
 
 def _add_maintainer_role(cluster: Auth, name: str) -> None:

@@ -180,3 +180,14 @@ def test_a_member_who_has_not_selected_the_team_learns_how(cluster):
         md = synod.Metadata(store, prefix="vision")
         with pytest.raises(PermissionDenied, match="SYNOD_PREFIX"):
             md.define_type("Model")
+
+
+def test_the_text_output_names_all_roles_of_a_team_and_only_a_limit_for_a_users_token(cluster):
+    def text(line, **environment):
+        return CliRunner().invoke(main, [*shlex.split(line), "--timeout=60"], env=environment).stdout
+
+    assert "roles vision-read, vision-write and vision-maintain," in text("team add vision")
+    (ken,) = cluster("team add-member vision ken --read-only")
+    token = cluster("auth create-token laptop --user ken --password-stdin", f"{ken['password']}\n")["token"]
+    assert "user ken; role at most write" in text("token --list")
+    assert text("auth tokens", SYNOD_TOKEN=token) == "laptop: user ken; role at most write\n"

@@ -269,3 +269,23 @@ def test_a_document_is_read_in_any_common_encoding(synod, tmp_path):
     assert result.exit_code == 2
     assert "document.json" in result.stderr
     assert "save it as UTF-8" in result.stderr
+
+
+def test_deleting_all_keys_asks_only_on_a_terminal(synod, monkeypatch):
+    synod("put", "key", "x")
+    assert synod("delete", "--prefix", "").stdout == "removed 1\n"
+    monkeypatch.setattr("click.testing._NamedTextIOWrapper.isatty", lambda _self: True)
+    for key in ("a", "b", "c"):
+        synod("put", key, "x")
+    assert synod("delete", "--prefix", "", stdin="n\n").exit_code == 1
+    assert synod("delete", "--prefix", "a").stdout == "removed 1\n"
+    assert synod("delete", "--prefix", "", stdin="y\n").stdout.endswith("removed 2\n")
+    for option in ("--yes", "--json"):
+        synod("put", "key", "x")
+        assert synod("delete", "--prefix", "", option).exit_code == 0
+
+
+def test_top_takes_its_endpoints_from_a_file(synod, served, tmp_path):
+    (tmp_path / "endpoints").write_text("\n".join(served.endpoints))
+    result = synod("top", "--count=1", "--json", "--endpoints", f"@{tmp_path / 'endpoints'}")
+    assert {row["endpoint"] for row in json.loads(result.stdout)} >= set(served.endpoints)
