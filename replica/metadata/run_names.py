@@ -8,7 +8,16 @@ from typing import Any, Final
 from replica.client import AsyncStore
 from replica.metadata.arguments import as_text
 from replica.metadata.errors import InvalidValue, NotFound
-from replica.metadata.model import ACTIVE_FILTER, DELETED_FILTER, SERIAL_BITS, AnyObject, Artifact, Execution, Ref
+from replica.metadata.model import (
+    ACTIVE_FILTER,
+    DELETED_FILTER,
+    SERIAL_BITS,
+    AnyObject,
+    Artifact,
+    Execution,
+    Ref,
+    asset_name_of,
+)
 from replica.metadata.query.filters import quote_text
 from replica.metadata.sync import Metadata
 from replica.metadata.tracking.artifacts.tree_downloads import TreeSelection, TreeSelector
@@ -53,6 +62,14 @@ def find_object(metadata: Metadata, text: str, *, at: int | None = None, prefer_
     return found
 
 
+def hides_run(metadata: Metadata, text: str, found: AnyObject, *, at: int | None = None) -> bool:
+    """Return True if text led to the latest version of a model or data set, and a run has that name too."""
+    if not (isinstance(found, Artifact) and found.version and text == asset_name_of(found)):
+        return False
+    source = f"name = {quote_text(text)} AND {ACTIVE_FILTER}"
+    return bool(metadata.find(None, source, kind="execution", limit=1, at=at))
+
+
 def _by_name(metadata: Metadata, name: str, experiment: str | None, at: int | None) -> AnyObject | None:
     """Return the only run with a name. Deleted runs count only if there is no other."""
     condition = f"name = {quote_text(name)}"
@@ -79,7 +96,7 @@ def find_files(
     elif name is None:
         found = metadata.lookup(ref, at=revision)
     else:
-        found = find_object(metadata, ref, at=revision)
+        found = find_object(metadata, ref, at=revision, prefer_run=True)
     if isinstance(found, Artifact) and name is not None:
         raise InvalidValue(f"{found.label} is downloaded whole; a name chooses among the files of a run")
 

@@ -50,10 +50,21 @@ def open_metadata(*, prefix: str, as_json: bool, strict: bool = False, **connect
 
 
 def find_ref(metadata: Metadata, ref: str, *, at: int | None = None, prefer_run: bool = False) -> AnyObject:
-    """Return the object that a REF argument names."""
+    """Return the object that a REF argument names. Warns if it passes over a run of that name."""
     from replica.metadata.run_names import find_object
 
-    return find_object(metadata, ref, at=at, prefer_run=prefer_run)
+    found = find_object(metadata, ref, at=at, prefer_run=prefer_run)
+    warn_of_hidden_run(metadata, ref, found, at=at)
+    return found
+
+
+def warn_of_hidden_run(metadata: Metadata, ref: str, found: AnyObject, *, at: int | None = None) -> None:
+    """Warn if REF was taken as a model or data set, although it is also the name of a run."""
+    from replica.metadata.run_names import hides_run
+
+    if hides_run(metadata, ref, found, at=at):
+        warning = f"warning: {ref} means {found.label} here; for the run of that name, write synod.run:{ref}"
+        click.echo(printable(warning), err=True)
 
 
 def require_unique(metadata: Metadata, ref: str, found: AnyObject) -> AnyObject:

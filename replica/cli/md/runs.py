@@ -190,7 +190,7 @@ def metrics(*, ref: str, name: str | None, plot: bool, at: int | None, as_json: 
     if plot and name is None:
         raise click.UsageError("--plot draws one metric: name it")
     with open_metadata(as_json=as_json, **connection) as metadata:
-        found = find_ref(metadata, ref, at=at)
+        found = find_ref(metadata, ref, at=at, prefer_run=True)
         summaries = metadata.summaries([found], at=at)[found.id] if name is None else {}
         points = [] if name is None else list(metadata.metric(found, name, at=at))
     if name is None:
