@@ -264,7 +264,8 @@ class Curves(list[Curve]):
         """Return a DataFrame with a row for each point."""
         stored: list[Curve | PackedCurve] = list(super().__iter__())
         if not any(isinstance(curve, PackedCurve) for curve in stored):
-            return display.to_frame(self._rows(), index=None)
+            frame = display.to_frame(self._rows(), index=None)
+            return frame if len(frame) else frame.reindex(columns=["id", "metric", "step", "value", "time_ms"])
         try:
             import numpy as np
             import pandas as pd

@@ -73,6 +73,8 @@ def sync(
     elif not only_list:
         targets: dict[tuple[str, str], list[SpooledRun]] = {}
         for run in runs:
+            if run.status == "running":
+                run.problems.append("skipped, because its process is still running. Sync an offline run after its end")
             if run.uploadable and run.header is not None:
                 url = connection["endpoints"] if named else run.header.url
                 if not named and url.startswith(LOCAL_URL) and not local_store(url).is_dir():

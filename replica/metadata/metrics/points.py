@@ -180,6 +180,8 @@ def validate_metric_value(name: str, value: object) -> float:
 def validate_points(name: str, given: Iterable[Any]) -> list[Point]:
     """Convert the points of a metric, and check its name. Raises `InvalidValue`."""
     validate_metric_name(name)
+    if isinstance(given, Real):
+        raise InvalidValue(f"the metric {name!r} takes a list of (step, value) pairs, such as [(0, {given})]")
     given = as_tuple(given, "points")
     plain = list(map(msgspec.structs.astuple, given)) if set(map(type, given)) == {Point} else given
     if plain and isinstance(plain[0], tuple | list) and (kind := _PLAIN_POINTS.get(len(plain[0]))):

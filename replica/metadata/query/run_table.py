@@ -26,7 +26,7 @@ from replica.metadata.query.indexes import IndexSelector
 from replica.metadata.query.pages import PageScanner
 from replica.metadata.query.plan import QueryPlan, RelatedData, field_getter, parse_order, plan_query, resolve_best
 from replica.metadata.query.run_rows import RowBatch
-from replica.metadata.query.suggestions import check_field, check_order
+from replica.metadata.query.suggestions import check_field, check_order, warn_of_unknown_names
 from replica.metadata.query.syntax import Condition, Field, conjuncts, join
 from replica.metadata.rendering.run_frame import RunRow, require_pandas, to_run_frame
 from replica.metadata.storage.codec import decode_object
@@ -121,6 +121,8 @@ class RunTableReader:
         else:
             rows = await self._scan(plan, experiments, wanted, deleted=deleted)
             await check_order(self._db, self._backend.summaries.tails, plan, [row.run for row in rows], order)
+        if not rows:
+            await warn_of_unknown_names(self._db, self._backend.summaries.tails, plan)
         frame = await asyncio.to_thread(_to_frame, rows, revision, fields)
         if chosen is None:
             return frame

@@ -60,23 +60,40 @@ async def check_order(
                 logger.warning("none of the selected runs has the metric %r, so they are not ordered by it", field.key)
 
 
+async def warn_of_unknown_names(db: Database, tails: TailReader, plan: QueryPlan) -> None:
+    """Log a warning for each metric or parameter that a filter compares, and that no object of its types has.
+
+    This reads the store, so call it only to explain an empty result.
+    """
+    compared = {(each.field.entity, each.field.key): each.field for each in conditions_in(plan.node) if each.constants}
+    for field in compared.values():
+        if field.entity in {"metrics", "params"} and (problem := await _describe_unknown(db, tails, plan, field)):
+            logger.warning("the filter matches no run, and %s", problem)
+
+
 async def check_field(db: Database, tails: TailReader, plan: QueryPlan, field: Field, source: str) -> None:
     """Raise `FilterError` if no object of the query's types has a metric, parameter, tag or custom property."""
-    if field.entity not in NOUNS:
+    if (problem := await _describe_unknown(db, tails, plan, field)) is None:
         return
-    if field.entity == "metrics" and any(field.key in typedef.metrics for typedef in plan.types):
-        return  # declared, and not logged yet
-    known: set[str] = set()
-    async for name in _names(db, tails, plan, field.entity):
-        if name == field.key:
-            return
-        if len(known) < NAMES_MAX:
-            known.add(name)
-    problem = f"no {NOUNS[field.entity]} is called {field.key!r} ({_suggest(field.key, known)})"
     order, _, direction = source.rpartition(" ")
     if direction.upper() in {"ASC", "DESC"}:
         problem += f"; {order!r} sorts ascending and {'-' + order!r} descending"
     raise FilterError(problem, source, field.position)
+
+
+async def _describe_unknown(db: Database, tails: TailReader, plan: QueryPlan, field: Field) -> str | None:
+    """Return a message with similar names if no object of the query's types has the field, and otherwise None."""
+    if field.entity not in NOUNS:
+        return None
+    if field.entity == "metrics" and any(field.key in typedef.metrics for typedef in plan.types):
+        return None  # declared, and not logged yet
+    known: set[str] = set()
+    async for name in _names(db, tails, plan, field.entity):
+        if name == field.key:
+            return None
+        if len(known) < NAMES_MAX:
+            known.add(name)
+    return f"no {NOUNS[field.entity]} is called {field.key!r} ({_suggest(field.key, known)})"
 
 
 def _suggest(name: str, known: set[str]) -> str:

@@ -1,0 +1,78 @@
+"""A run and a model with one name, mistyped names in filters, and results that are empty for a reason."""
+
+import json
+
+import pytest
+from click.testing import CliRunner
+
+import synod
+from replica.cli import main
+
+
+def command(*arguments, status=0):
+    result = CliRunner().invoke(main, ["md", *arguments])
+    assert result.exit_code == status, result.output
+    return result
+
+
+@pytest.fixture
+def endpoints(tmp_path, monkeypatch):
+    url = f"file:{tmp_path / 'store'}"
+    monkeypatch.setenv("SYNOD_ENDPOINTS", url)
+    (tmp_path / "weights").write_text("1")
+    with synod.start_run("resnet", params={"lr": 0.1}) as run:
+        run.log_metrics({"loss": 0.5})
+        run.log_artifact(b"fine", "report.txt")
+        run.log_model(tmp_path / "weights", name="resnet")
+        run.log_model(tmp_path / "weights", name="other")
+    return url
+
+
+def test_metrics_and_files_are_those_of_the_run_that_is_named_like_its_model(endpoints):
+    assert list(json.loads(command("metrics", "resnet", "--json").stdout)) == ["loss"]
+    assert synod.download("resnet", "report.txt").read_text() == "fine"
+    assert synod.download("resnet").read_text() == "1"
+
+
+def test_a_name_of_a_run_and_a_model_is_not_tagged(endpoints):
+    assert "synod.run:resnet" in command("tag", "resnet", "a=b", status=2).stderr
+    assert json.loads(command("tag", "resnet@1", "--json").stdout) == {}
+    for ref in ("resnet@latest", "synod.run:resnet", "other"):
+        assert json.loads(command("tag", ref, "a=b", "--json").stdout)["a"] == "b"
+
+
+def test_a_command_that_takes_the_model_mentions_the_run(endpoints):
+    for name, status in (("show", 0), ("lineage", 0), ("delete", 5)):
+        assert "synod.run:resnet" in command(name, "resnet", status=status).stderr
+    assert not command("show", "other").stderr
+
+
+def test_a_filter_on_a_name_that_no_run_has_warns(endpoints, caplog):
+    assert synod.runs(filter="metrics.loss > 1 AND params.absent IS NULL").empty
+    assert not caplog.text
+    assert synod.runs(filter="metrics.los < 1 OR params.lrr = 0.1").empty
+    assert "did you mean 'loss'" in caplog.text
+    assert "did you mean 'lr'" in caplog.text
+
+
+def test_curves_without_points_have_the_usual_columns(endpoints):
+    with synod.start_run() as run:
+        pass
+    empty, full = (synod.get_run(each).curves().to_pandas() for each in (run, "resnet"))
+    assert empty.empty
+    assert list(empty.columns) == list(full.columns)
+
+
+def test_a_number_in_place_of_points_is_explained():
+    with synod.connect("memory:") as store:
+        md = synod.Metadata(store)
+        md.define_type("Model")
+        model = md.put_artifact("Model")
+        with pytest.raises(synod.InvalidValue, match=r"\[\(0, 0.9\)\]"):
+            md.log_metrics(model, {"acc": 0.9})
+
+
+def test_sync_says_why_it_skips_a_run(tmp_path):
+    with synod.start_run(offline=True, endpoints=f"file:{tmp_path / 'store'}"):
+        assert "still running" in command("sync").stderr
+        assert not command("sync", "--list").stderr
