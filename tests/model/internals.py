@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import shutil
 from unittest import mock
 
 import replica.client
@@ -27,6 +28,11 @@ def kill(md, run):
         run._on_end()
     if lease:
         md.store.call(lambda store: store.revoke_lease(lease))
+
+
+def discard_spool(run):
+    """Delete what a training's process has left in its spool, if anything."""
+    shutil.rmtree(run._run._owner.recorder.directory, ignore_errors=True)
 
 
 def manual_capture():

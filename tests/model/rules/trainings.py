@@ -298,6 +298,8 @@ def _finish(world, attempt, state, via="Run.finish"):
         model.spools.append(attempt)
     elif owns:
         attempts.flush(model, attempt)
+    else:
+        internals.discard_spool(handle.target)  # like every spool that is overtaken
 
 
 def _crash(world, attempt):

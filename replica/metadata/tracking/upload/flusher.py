@@ -116,10 +116,9 @@ class Flusher:
         uploader = self.uploader
         try:
             async with self._lock:
-                await uploader.while_answered(uploader.hide_unsent_points(self._recorder.log.reader), ANSWER_TIMEOUT_S)
+                return await uploader.while_answered(uploader.hide_unsent_points(self._recorder.log), ANSWER_TIMEOUT_S)
         except (SynodError, OSError):
             return False
-        return True
 
     async def flush_briefly(self, timeout_s: float) -> bool:
         """Flush unless the store is unreachable. Returns True if it was flushed."""

@@ -12,13 +12,24 @@ from replica.metadata.errors import NotFound
 from replica.metadata.lifecycle.records import Header
 from replica.metadata.model import RESERVED
 from replica.metadata.tracking.artifacts.files import is_stored
-from replica.metadata.tracking.spooling.records import Input, LoggedFile, Record, Tags
+from replica.metadata.tracking.spooling.records import Cursor, Input, LoggedFile, Record, Tags
+from replica.metadata.tracking.spooling.spool import Log
 
 GAP_TAG: Final = "synod.restore_gap"
 """Marks a run that may lack records which it logged between a backup and its restore."""
 
 
-def describe_dropped(record: Record) -> list[str]:
+def read_unsent(log: Log, cursor: Cursor) -> tuple[list[Record], Cursor]:
+    """Return the user's tags, inputs and files after a cursor, and the end of the log."""
+    unsent = []
+    while (batch := log.read(cursor)) is not None:
+        if describe_unsent(batch.records[0]):
+            unsent.append(batch.records[0])
+        cursor = Cursor(batch.segment, batch.end)
+    return unsent, cursor
+
+
+def describe_unsent(record: Record) -> list[str]:
     """Name what the user has logged in a record, if a run's earlier attempt has no place for it."""
     match record:
         case Tags(values):

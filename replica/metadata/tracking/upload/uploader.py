@@ -92,12 +92,13 @@ from replica.metadata.tracking.spooling.records import (
     to_series,
     with_absolute_step,
 )
-from replica.metadata.tracking.spooling.spool import Batch, Log
-from replica.metadata.tracking.upload.backfill import Backfill, plan_backfill
+from replica.metadata.tracking.spooling.spool import Batch, Log, LogWriter
+from replica.metadata.tracking.upload.backfill import Backfill, can_backfill, plan_backfill
 from replica.metadata.tracking.upload.late_models import OutputRegistrar, RunOutputs, attempt_keys
 from replica.metadata.tracking.upload.losses import (
-    describe_dropped,
+    describe_unsent,
     predates_restore,
+    read_unsent,
     report_gap,
     require_files,
     require_input,
@@ -331,28 +332,39 @@ class Uploader:
                 await self._upload_record(log, batch)
             self.progress_at = now()
 
-    async def hide_unsent_points(self, log: Log) -> None:
+    async def hide_unsent_points(self, writer: LogWriter) -> bool:
         """Keep the points and parameters of a process that a resume has fenced, under its attempt.
 
-        Its other records are reported as dropped. Raises `RunLost`.
+        Its tags, inputs and files would change the run, so they wait in the log for a `Backfill`. A log has one cursor,
+        which the points move past them, so they are first appended again. Returns False if the log is still needed.
+        Raises `RunLost`.
         """
         if not await existed_at(self.backend, self.header.id, self.header.created_ms, exact=True):
-            return
+            return True
+        log = writer.reader
         await self._reload(log)
-        dropped: list[str] = []
+        unsent, end = read_unsent(log, self._positions[log.writer].cursor)
+        kept = unsent if can_backfill(self.header) else []
+        for each in kept:
+            writer.append(each)
         while (batch := log.read(self._positions[log.writer].cursor)) is not None:
+            if kept and (batch.segment, batch.offset) >= (end.segment, end.offset):
+                break
             if isinstance(record := batch.records[0], Points):
                 await self._upload_points(log, batch, hidden=True)
                 continue
             if isinstance(record, Params):
                 await self._archive_params(record)
-            dropped += describe_dropped(record)
             self._positions[log.writer] = self._positions[log.writer]._replace(cursor=_cursor_after(batch))
-        if dropped:
-            self._report(
-                f"run {self.header.id} no longer belongs to this process, so these are not recorded: "
-                + ", ".join(dict.fromkeys(dropped))
-            )
+        if kept:
+            cursor, revision = self._positions[log.writer]
+            passed = WriterCursor(log.writer, revision, encode(cursor), [])
+            await self.backend.appender.commit(self.header.id, [], passed, None, self.note_answer)
+        if unsent:
+            names = ", ".join(dict.fromkeys(name for each in unsent for name in describe_unsent(each)))
+            outcome = "stay in its spool" if kept else "are not recorded"
+            self._report(f"run {self.header.id} no longer belongs to this process, so these {outcome}: {names}")
+        return not kept
 
     async def _archive_params(self, record: Params) -> None:
         """Add parameters to those of the attempt. It needs no cursor, because a repetition changes nothing."""
