@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from replica.client import Put
+from replica.client import Compare, Put
 from replica.client.errors import Conflict
 from replica.metadata.assets.media_names import STEP_PROPERTY
 from replica.metadata.attempts.history import attribute
@@ -29,7 +29,7 @@ from replica.metadata.lifecycle.experiments import read_contexts
 from replica.metadata.lifecycle.states import read_run, write_state
 from replica.metadata.lifecycle.trash import revive
 from replica.metadata.metrics.archive import EntryPool, PointArchive
-from replica.metadata.metrics.guard import write_fenced
+from replica.metadata.metrics.guard import OwnerGuard
 from replica.metadata.metrics.names import is_system_metric
 from replica.metadata.metrics.points import CURVES_AT_ONCE
 from replica.metadata.model import COMPLETE, RUNNING, TRACEBACK_TAGS, Execution, Point, is_deleted
@@ -112,26 +112,41 @@ async def resume_run(
             await backend.journals.finish(identity, progress)
     fence = execution.revision
     if truncate_at is not None:
-        await _hide(backend, execution, truncate_at, progress, is_repeated=is_repeated)
-        version = versions[max(revision for revision in versions if revision < fence)]
+        revision = fence
+        while not await _hide(backend, execution, truncate_at, revision, progress, is_repeated=is_repeated):
+            revision, is_repeated = await _finish_journals(backend, identity, progress), True
+        version = versions[max(each for each in versions if each < fence)]
         fence = await _end_truncation(backend, identity, fence, version)
     return ResumedRun(execution, fence, contexts)
 
 
+async def _finish_journals(backend: Backend, run: int, progress: Callable[[], None]) -> int:
+    """Return a revision at which no edit of a run's history is under way."""
+    while True:
+        (marker,), revision = await backend.db.snapshot([backend.keys.archive(run, ArchiveSection.MARKER)])
+        if marker is None or not marker.value:
+            return revision
+        await backend.journals.finish(run, progress)
+
+
 async def _hide(
-    backend: Backend, run: Execution, step: int, progress: Callable[[], None], *, is_repeated: bool
-) -> None:
-    """Hide the points and media from ``step`` on, in a run as the transaction that fenced it has left it."""
+    backend: Backend, run: Execution, step: int, revision: int, progress: Callable[[], None], *, is_repeated: bool
+) -> bool:
+    """Hide the points and media from ``step`` on that a run has at a revision, under the fence of its resume.
+
+    Returns False if a sync has edited the history before all points were copied. That edit may have hidden or moved
+    some of them, so that their copies would be duplicates. A later edit takes the copies into account (`HistoryEdit`).
+    """
     db, keys, fence = backend.db, backend.keys, run.revision
 
     async def read_section(section: bytes) -> PointArchive:
-        return PointArchive(item.value for item in await db.read_prefix(keys.archive(run.id, section), fence))
+        return PointArchive(item.value for item in await db.read_prefix(keys.archive(run.id, section), revision))
 
     attempts, claims, names, media = await asyncio.gather(
-        read_attempts(backend, run.id, fence),
+        read_attempts(backend, run.id, revision),
         read_section(ArchiveSection.CLAIMS),
-        backend.points.metric_names(run.id, at=fence),
-        read_media(backend, run.id, fence),
+        backend.points.metric_names(run.id, at=revision),
+        read_media(backend, run.id, revision),
     )
     owners = StepOwners(with_creator(attempts, run.create_time_ms))
     earlier_copies = await read_section(ArchiveSection.HIDDEN) if is_repeated else PointArchive()
@@ -139,7 +154,7 @@ async def _hide(
 
     async def copy(name: str) -> None:
         claimed, copied = EntryPool(claims.entries(name)), EntryPool(earlier_copies.entries(name))
-        async for points in backend.series.batches(run.id, name, fence, step):
+        async for points in backend.series.batches(run.id, name, revision, step):
             hidden.add(name, (each for each in attribute(points, claimed, owners) if copied.take(each.point) is None))
             progress()
         progress()
@@ -148,12 +163,18 @@ async def _hide(
         return chain(hidden.points(name), earlier_copies.points(name))
 
     await map_concurrently(copy, [name for name in names if not is_system_metric(name)], CURVES_AT_ONCE)
-    for key, block in archive_keys.name_blocks(ArchiveSection.HIDDEN, hidden.to_blocks(), fence).items():
-        await write_fenced(db, run.id, [Put(keys.archive(run.id, key), block)], fence)
+    unedited = Compare(keys.archive(run.id, ArchiveSection.MARKER), "mod", "<", revision + 1)
+    for key, block in archive_keys.name_blocks(ArchiveSection.HIDDEN, hidden.to_blocks(), revision).items():
+        guard = OwnerGuard(db, run.id, fence)
+        response, items = await guard.execute([Put(keys.archive(run.id, key), block)], [unedited])
+        if not response.succeeded:
+            guard.check(items)
+            return False
         progress()
     await backend.truncator.truncate(run.id, step, fence, copies_of, progress)
     files = [file for logged_at, file in media if logged_at >= step]
     await hide_media(backend, run.id, files, owners, fence=fence, progress=progress)
+    return True
 
 
 def already_complete(run: Execution) -> WrongState:

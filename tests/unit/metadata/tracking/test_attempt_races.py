@@ -9,6 +9,7 @@ import pytest
 import synod
 from replica.client import Unavailable
 from replica.metadata import RunLost, fluent
+from replica.metadata.attempts import resume
 from replica.metadata.attempts.resume import resume_run
 from replica.metadata.attempts.starter import AttemptStarter
 from replica.metadata.lifecycle.records import Attempt, Header, Launch
@@ -70,6 +71,21 @@ def test_a_sync_during_a_resume_keeps_what_that_has_copied(job, offline, monkeyp
     assert (job.values(), by_attempt(job.md, job.run)[1]) == ([1, 1, 1, 2, 3], [(3, 2), (4, 2), (5, 2)])
 
 
+def test_a_sync_during_a_resume_hides_no_point_twice(job, offline, monkeypatch):
+    log(job.start(step=3), [1] * 3).finish(PREEMPTED)
+    spool, read_media = offline(2, step=4), resume.read_media
+
+    async def sync_first(backend, *arguments):
+        monkeypatch.setattr(resume, "read_media", read_media)
+        assert await job.upload(backend.db.store, [spool]) == []
+        return await read_media(backend, *arguments)
+
+    monkeypatch.setattr(resume, "read_media", sync_first)
+    log(job.start(step=3), [3]).finish()
+    assert by_attempt(job.md, job.run) == [[(3, 1), (4, 1), (5, 1)], [(4, 2), (5, 2), (6, 2)], [(3, 3)]]
+    assert pairs(job.md.metric(job.run, "loss")) == [(3, 3)]
+
+
 def test_a_sync_beside_a_live_training_disturbs_nothing(job, offline):
     spool = offline(1, step=0)
     with job.start(step=2) as live:
@@ -99,18 +115,33 @@ def test_a_fenced_process_leaves_its_unsent_points_under_its_attempt(job, key):
     assert by_attempt(job.md, job.run) == [[(step, 1) for step in range(4)], [(1, 2)]]
 
 
-def test_a_fenced_process_leaves_its_parameters_too_and_names_what_it_drops(job, caplog):
-    first = job.start()
+@pytest.mark.parametrize("rank", [0, 1])
+def test_a_fenced_process_leaves_its_parameters_too_and_spools_the_rest(job, caplog, tmp_path, rank):
+    (weights := tmp_path / "weights").write_text("w")
+    with job.start(key=None) as source:
+        data = source.log_artifact(weights)
+    first = [job.start(rank=each, attempt="a") for each in range(rank + 1)][-1]
     first.log_params({"early": 1})
     first.flush()
-    job.start(key=None, resume=first.id).finish()
+    job.start(rank=0, attempt="b", step=0).finish()
     first.log_params({"late": 2})
-    first.set_tags({"verdict": "good"})
-    first.log_input("data@1.0.0")
-    with pytest.raises(RunLost):
+    first.set_tags({"verdict": "bad"})
+    first.log_input(data)
+    log_steps(first, [5], 1).set_tags({"verdict": "good"})
+    first.log_artifact(weights)
+    with suppress(RunLost):
         first.finish()
-    assert [each.params for each in job.md.attempts(job.run)] == [{"early": 1, "late": 2}, {"early": 1}]
-    assert "not recorded: the tag 'verdict', the input 'data@1.0.0'" in caplog.text
+    run = job.md.get(first.id)
+    assert (job.md.attempts(run)[0].params, job.md.tags(run).get("verdict")) == ({"early": 1, "late": 2}, None)
+    assert by_attempt(job.md, run) == [[(5, 1)], []]
+    assert f"these stay in its spool: the tag 'verdict', the input {data.id}, weights" in caplog.text
+    job.started[1].finish(PREEMPTED)
+    assert (job.sync(), spooled_runs()) == ([], [])
+    assert (job.md.tags(run)["verdict"], job.md.get(run).state) == ("good", "COMPLETE")
+    edges = job.md.edges(run)
+    assert [edge.source for edge in edges if edge.kind == "input"] == [data.id]
+    assert [job.md.get(edge.target).name for edge in edges if edge.kind == "output"] == ["weights"]
+    assert by_attempt(job.md, run) == [[(5, 1)], []]
 
 
 def test_a_fenced_rank_does_too(job):
