@@ -17,6 +17,7 @@ from replica.metadata.assets.aliases import decode_change, decode_stamp
 from replica.metadata.assets.ordering import AliasChange, Stamp
 from replica.metadata.assets.references import LATEST
 from replica.metadata.attempts.later_values import move_notes
+from replica.metadata.attempts.media import DEFAULT_STEP_PROPERTY
 from replica.metadata.attempts.records import StoredAttempt
 from replica.metadata.attempts.version_metrics import VersionMetrics
 from replica.metadata.backend import Backend
@@ -82,8 +83,8 @@ class OutputRegistrar:
         is_late = self._replay or now_ms() - record.time_ms > LATE_MS
         changed, newer = set[str](), None
         # However short its wait was, a model must not undo a promotion that was made meanwhile.
-        if record.model and (record.time_ms or aside) and (is_late or own.requested_at):
-            changed, newest = await _read_later_changes(backend, txn, record, own, seen)
+        if record.model and (is_late or own.requested_at):
+            changed, newest = await _read_later_changes(backend, txn, record, own, seen, run=run)
             newer = newest if is_late else None
         is_released = latest in changed
         aliases = [alias for alias in record.aliases if alias not in changed and not is_released]
@@ -97,10 +98,12 @@ class OutputRegistrar:
             await backend.models.write_output(txn, run, aside or name, None, **fields)
             return
         fields |= {"stamp": own.stamp, "requested_at": own.requested_at if is_late or own.requested_at else None}
+        if self._replay and record.checkpoint.relative and fields.get("step") is not None:
+            fields["properties"] = fields["properties"] | {DEFAULT_STEP_PROPERTY: record.checkpoint.step}
         version = (await backend.models.write_output(txn, run, name, aliases, **fields)).name
         self._uncommitted = dict.fromkeys([*record.aliases, latest], "")
         withheld = [alias for alias in record.aliases if alias not in aliases]
-        self._uncommitted |= _explain_withheld(run, name, version, withheld, refusals, is_released=is_released)
+        self._uncommitted |= _explain_withheld(run, record, version, withheld, refusals, is_released=is_released)
         if newer and (aside or not await txn.peek(backend.keys.edge_at(run, EdgeCode.OUTPUTS, newer.id))):
             self._uncommitted[name] = (
                 f"run {run}: {name} and {name}@latest now name this run's model, although it was logged before "
@@ -207,7 +210,7 @@ async def _is_best(
 
 
 async def _read_later_changes(
-    backend: Backend, txn: TransactionBuilder, record: LoggedFile, own: AliasChange, seen: int
+    backend: Backend, txn: TransactionBuilder, record: LoggedFile, own: AliasChange, seen: int, *, run: int
 ) -> tuple[set[str], Artifact | None]:
     """Return the aliases that were changed after a model was logged, and the latest version if that is newer.
 
@@ -222,7 +225,10 @@ async def _read_later_changes(
         current, item = await txn.get(keys.alias(alias)), await txn.get(keys.alias_stamp(alias))
         if item and decode_stamp(item.value).target == (int(current.value) if current else None):
             changes.append((alias, decode_change(item), item.mod_revision))
-        else:
+        # A model without a time counts as logged when its run started, but follows the run's own earlier ones.
+        elif record.time_ms or not (
+            current and await txn.peek(keys.edge_at(run, EdgeCode.OUTPUTS, int(current.value)))
+        ):
             time_ms, revision = await guess_alias_change(backend, txn, asset, alias)
             changes.append((alias, AliasChange(Stamp(time_ms), 0), revision))
     if item := await txn.get(keys.alias_stamp(latest)):
@@ -238,13 +244,20 @@ async def _read_later_changes(
 
 
 def _explain_withheld(
-    run: int, name: str, version: str | None, aliases: list[str], refusals: dict[str, str], *, is_released: bool
+    run: int,
+    record: LoggedFile,
+    version: str | None,
+    aliases: list[str],
+    refusals: dict[str, str],
+    *,
+    is_released: bool,
 ) -> dict[str, str]:
     """Return a warning for each alias that was not moved to a new version."""
-    warnings = {}
+    warnings, name = {}, record.name
+    since = "it was logged" if record.time_ms else "its run started"
     for alias in aliases:
         change = f"a model called {name} was deleted or renamed" if is_released else f"{alias} was changed"
-        reason = refusals.get(alias, f"{change} after it was logged")
+        reason = refusals.get(alias, f"{change} after {since}")
         warnings[alias] = (
             f"run {run}: {version} is registered, but {reason}, so the alias stays as it "
             f"is. To move it: {shlex.join(['synod', 'md', 'alias', alias, version or ''])}"

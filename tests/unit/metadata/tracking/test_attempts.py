@@ -15,6 +15,8 @@ from replica.cli.md.attempts import attempts
 from replica.metadata import InvalidValue, NotFound, WrongState, fluent
 from replica.metadata.attempts import notes as attempt_notes
 from replica.metadata.check import check
+from replica.metadata.model import now_ms
+from replica.metadata.tracking.recorder import Recorder
 from tests.unit.metadata.flaky import Flaky
 
 from .test_media import log_shade, shades
@@ -209,18 +211,20 @@ async def test_every_order_of_syncs_gives_the_same_attempts(job, monkeypatch, tm
         assert states[-1] == states[0], order
 
 
-def test_a_version_that_stays_behind_the_default_steps_of_its_attempt_is_named(job, monkeypatch, tmp_path, caplog):
+def test_the_default_step_of_a_version_follows_an_attempt_that_arrives_late(job, monkeypatch, tmp_path, caplog):
     (weights := tmp_path / "weights").write_text("w")
     for number in (1, 2):
         monkeypatch.setenv("SYNOD_SPOOL", str(tmp_path / str(number)))
         run = job.start(offline=True)
         run.log_metrics({"loss": number})
         run.log_model(weights, f"net{number}")
+        run.log_model(weights, f"named{number}", step=0)
         run.finish(PREEMPTED)
     job.sync(tmp_path / "2")
     job.sync(tmp_path / "1")
     assert [point.step for point in job.md.metric(job.run, "loss")] == [0, 1]
-    assert "have moved by 1, but the steps of net2@1 have not" in caplog.text
+    assert [job.md.model_versions(name)[0].step for name in ("net1", "net2", "named2")] == [0, 1, 0]
+    assert "have moved by 1, but the steps of named2@1 have not" in caplog.text
 
 
 def test_default_steps_of_media_follow_an_attempt_that_arrives_late(job, monkeypatch, tmp_path):
@@ -257,3 +261,23 @@ async def test_a_late_sync_that_fails_at_any_request_is_finished_by_the_next(job
         if flaky.steps < request:
             break
     assert request > 10
+
+
+@pytest.mark.parametrize("is_promoted_later", [False, True])
+def test_a_model_that_0_4_0_has_spooled_undoes_no_promotion(job, monkeypatch, tmp_path, is_promoted_later):
+    def promote():
+        with job.start(key=None) as colleague:
+            colleague.log_model(weights, "net", aliases=["staging"])
+
+    (weights := tmp_path / "weights").write_text("w")
+    monkeypatch.setattr(fluent, "now_ms", now_ms)
+    if not is_promoted_later:
+        promote()
+    with monkeypatch.context() as patch, job.start(key=None, offline=True) as offline:
+        patch.setattr(Recorder, "_with_time", lambda _self, record: record)
+        offline.log_model(weights, "net", aliases=["staging"])
+    if is_promoted_later:
+        promote()
+    problems = job.sync()
+    assert job.md.resolve("net@staging").name == ("net@1" if is_promoted_later else "net@2")
+    assert any("net@staging was changed after its run started" in each for each in problems) == is_promoted_later
