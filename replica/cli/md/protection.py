@@ -143,7 +143,7 @@ def _announce(metadata: Metadata, names: dict[str, Any], *, dry_run: bool, is_qu
     rule, prefix = to_rule(**names), click.get_current_context().params["prefix"]
     copies = metadata.store.call(lambda store: Backend(store, prefix=prefix).alias_protection.plan(rule))
     if dry_run:  # otherwise `protect` warns
-        metadata.store.call(lambda store: Backend(store, prefix=prefix).alias_protection.warn_of_unknown_model(rule))
+        metadata.store.call(lambda store: Backend(store, prefix=prefix).alias_protection.warn_if_unused(rule))
     if not is_quiet:
         click.echo(printable(f"the rule covers {rule.description}, and copies each version that is promoted there"))
         for copy in copies:

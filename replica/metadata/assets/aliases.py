@@ -134,7 +134,10 @@ class AliasStore:
         """Raise `AliasMoved` unless an alias or a stage of the asset ``name`` has the expected target."""
         identity = None if expected is None else await self._resolver.target_of(name, expected, txn.revision)
         if current != identity:
-            raise AliasMoved(f"{what!r} points at {current}, not at {identity}", current)
+            names = {each: "nothing" if each is None else f"object {each}" for each in (current, identity)}
+            for found in await self._assets.artifacts(filter(None, (current, identity)), txn.revision):
+                names[found.id] = found.name if found.asset and found.name else found.label
+            raise AliasMoved(f"{what!r} points at {names[current]}, not at {names[identity]}", current)
 
     async def _read_target(self, txn: TransactionBuilder, alias: str, ref: Ref) -> Artifact:
         """Read an artifact for update, and check that it may have the alias."""

@@ -73,7 +73,10 @@ class AliasProtection:
             raise Unsupported(f"protecting aliases needs feature level {LEVEL_5}: upgrade all replicas first")
         if not identity.required and self._db.artifact_root.is_cluster:
             logger.warning("every client counts as a maintainer until `synod auth enable`")
-        if rule.covers_data_sets and (others := [each.version for each in await self.plan(rule) if not each.is_model]):
+        revision = await self._db.revision()
+        names = await self._pointers(rule, revision)
+        copies = await self._plan(rule, names, revision) if rule.covers_data_sets else []
+        if others := [each.version for each in copies if not each.is_model]:
             from replica.datasets.content.storage.listing import abbreviate
 
             logger.warning(
@@ -82,7 +85,7 @@ class AliasProtection:
                 rule.label,
                 abbreviate(others),
             )
-        await self.warn_of_unknown_model(rule)
+        await self._warn_if_unused(rule, names)
         begun = replace(rule, complete=False)
         await self._change_rules("protect", rule, lambda rules: rules if rule in rules else [*rules, begun])
         while unpinned := await self._db.transact(None, partial(self._complete, rule), reading=True):
@@ -98,19 +101,27 @@ class AliasProtection:
                 )
         return await self.protection()
 
-    async def warn_of_unknown_model(self, rule: ProtectionRule) -> None:
-        """Warn of a likely typing error. It is not refused, because a model may be protected before it is logged."""
-        if rule.model is None:
-            return
+    async def warn_if_unused(self, rule: ProtectionRule) -> None:
+        """Warn of a likely typing error. It is not refused, because a rule may precede its model or its alias."""
+        await self._warn_if_unused(rule, await self._pointers(rule, await self._db.revision()))
+
+    async def _warn_if_unused(self, rule: ProtectionRule, names: list[PointerName]) -> None:
         try:
-            await self._assets.asset(rule.model)
+            if rule.model is not None:
+                await self._assets.asset(rule.model)
         except NotFound:
             logger.warning("no model or data set is called %r, so the rule %s covers none yet", rule.model, rule.label)
+        else:
+            if rule.alias is not None and not names:
+                logger.warning("the alias %r is not set, so the rule %s covers none yet", rule.alias, rule.label)
 
     async def plan(self, rule: ProtectionRule) -> list[PlannedCopy]:
         """Return the versions whose files `protect` would copy now."""
         revision = await self._db.revision()
-        unpinned = await self._unpinned(rule, revision)
+        return await self._plan(rule, await self._pointers(rule, revision), revision)
+
+    async def _plan(self, rule: ProtectionRule, names: list[PointerName], revision: int) -> list[PlannedCopy]:
+        unpinned = await self._unpinned(rule, names, revision)
         copied = await self._pins.records(unpinned.values(), revision)
         versions = {each.id: each for each in await self._assets.artifacts(unpinned.values(), revision) if each.uri}
         return [
@@ -183,16 +194,16 @@ class AliasProtection:
             return []
         if txn.stale:  # its transaction would compare every key that is read below
             raise AttemptOutdated
-        if unpinned := await self._unpinned(rule, txn.revision):
+        if unpinned := await self._unpinned(rule, await self._pointers(rule, txn.revision), txn.revision):
             return list(unpinned)
         rules = tuple(dict.fromkeys(rule if each == begun else each for each in policy.rules))
         txn.put(self._pins.keys.policy, encode_policy(replace(policy, rules=rules)))
         return []
 
-    async def _unpinned(self, rule: ProtectionRule, revision: int) -> dict[PointerName, int]:
-        """Return the pointers of a rule that are set and have no pin, with the ids of their targets."""
+    async def _unpinned(self, rule: ProtectionRule, names: list[PointerName], revision: int) -> dict[PointerName, int]:
+        """Return those of a rule's `_pointers` that are set and have no pin, with the ids of their targets."""
         found = {}
-        for name in await self._pointers(rule, revision):
+        for name in names:
             if await self._pins.pin(name, revision) or (
                 rule.models_only and await self._pins.is_other_asset(name, revision)
             ):

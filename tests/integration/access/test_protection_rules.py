@@ -50,6 +50,15 @@ def test_a_rule_for_a_model_that_does_not_exist_gives_a_warning(protected, caplo
     assert "nett" in [rule.model for rule in admin.md.protection().rules]
 
 
+def test_a_rule_for_an_alias_that_is_not_set_gives_a_warning(protected, caplog):
+    caplog.clear()
+    protected.admin.run("md protect-alias production --model net")
+    assert "covers none yet" not in caplog.text
+    protected.admin.run("md protect-alias prodution --dry-run")
+    protected.admin.run("md protect-alias prodution --model net")
+    assert caplog.text.count("the alias 'prodution' is not set") == 2
+
+
 def test_a_local_store_says_that_protection_needs_a_cluster(tmp_path_factory):
     directory = tmp_path_factory.mktemp("local-store")  # it stays, because the replica outlives its last client
     with (

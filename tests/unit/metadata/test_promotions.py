@@ -133,8 +133,10 @@ async def test_rollbacks_walk_back_through_the_history(md):
 
 async def test_a_rollback_refuses_a_purged_version_and_a_moved_alias(md, registry):
     await promote(md, 1, 2, 3)
-    with pytest.raises(AliasMoved):
+    with pytest.raises(AliasMoved, match="points at net@3, not at net@2"):
         await md.rollback(ALIAS, if_current=2)
+    with pytest.raises(AliasMoved, match="points at net@3, not at nothing"):
+        await md.alias(ALIAS, 1, if_current=None)
     results = await asyncio.gather(md.rollback(ALIAS), md.rollback(ALIAS), return_exceptions=True)
     assert sorted(type(each).__name__ for each in results) == ["AliasMoved", "Promotion"]
     await registry.versions.delete("net", "1")
