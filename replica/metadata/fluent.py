@@ -290,10 +290,12 @@ def _start_on(store: Store, prefix: str, spec: RunSpec) -> SyncRun:
 
     def finish_at_exit() -> None:
         is_current = not run.is_owner or CELLS.is_current(run._started._owner.recorder)
-        if LAST_STATEMENT.has_unknown_status and run.is_owner and not run._started._owner.terminated:
+        completes = run.is_owner and not (run._started._owner.terminated or run._started._owner.unfinished)
+        if completes and LAST_STATEMENT.has_unknown_status:
             logger.warning(
-                "run %s ends as COMPLETE, although the process may be failing: Python 3.11 does not show the status of "
-                "this exit. To record it, write `with synod.start_run() as run:`",
+                "run %s ends as COMPLETE, which is wrong if the exit status is not 0: Python 3.11 hides the status of "
+                "`sys.exit(main())`, `exit()` and `raise SystemExit`. To record it, write "
+                "`with synod.start_run() as run:`, or use Python 3.12 or later",
                 run.ref,
             )
         try:

@@ -162,5 +162,5 @@ def test_an_exit_status_that_python_hides_gives_a_warning(laptop):
     prelude = "import logging\nlogging.basicConfig(stream=sys.stdout, format='%(message)s')\n"
     training = laptop.start(prelude + "sys.exit(say(synod.start_run().id) or 3)")
     run = int(training.read_line())
-    assert f"run {run} ends as COMPLETE, although" in training.read_line()
+    assert f"run {run} ends as COMPLETE, which is wrong if the exit status is not 0" in training.read_line()
     training.wait()

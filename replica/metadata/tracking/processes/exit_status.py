@@ -4,6 +4,10 @@ From Python 3.12 on, ``sys.monitoring`` shows a `SystemExit` as it leaves the ma
 has no such hook that is free while the program runs, so there ``sys.exit`` is wrapped. That misses
 ``raise SystemExit``, and ``sys.exit(main())``, which has looked the function up before a run starts. The outermost
 frame then still shows that the program did not reach its end.
+
+That status cannot be read afterwards: the interpreter clears the exception before it runs exit handlers, and calls
+neither ``sys.excepthook`` nor an audit hook. Only ``sys.settrace`` shows it, which must be on from the start. It
+displaces debuggers and coverage, and makes a loop of pure Python three times slower.
 """
 
 from __future__ import annotations
