@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -230,9 +231,7 @@ def _has_infinity(array: Any) -> bool:
 def _warn_of_bytes(table: Any) -> None:
     for field in table.schema:
         if _holds_bytes(field.type):
-            message = (
-                f"the column {field.name!r} has bytes, which become text such as b'\\xff' in JSON; Parquet keeps them"
-            )
+            message = f"the column {field.name!r} has bytes, which become Base64 text in JSON; Parquet keeps them"
             click.echo(f"Warning: {printable(message)}", err=True)
 
 
@@ -245,9 +244,11 @@ def _holds_bytes(kind: Any) -> bool:
 
 
 def _jsonable(value: Any) -> Any:
-    """Convert a value for JSON; dates and other types become strings."""
+    """Convert a value for JSON: bytes become Base64, and dates and other types become strings."""
+    if isinstance(value, bytes):
+        return base64.b64encode(value).decode()
     if isinstance(value, dict):
         return {name: _jsonable(each) for name, each in value.items()}
-    if isinstance(value, list):
+    if isinstance(value, list | tuple):  # the entries of a map are tuples
         return [_jsonable(each) for each in value]
     return value if value is None or isinstance(value, bool | int | float | str) else str(value)

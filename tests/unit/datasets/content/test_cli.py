@@ -208,11 +208,13 @@ def test_a_profile_shows_infinite_values(run, tmp_path):
     assert log.endswith("mean 0.5, not counting -inf")
 
 
-def test_an_export_to_json_warns_of_bytes(run, tmp_path):
+def test_an_export_to_json_writes_bytes_in_base64(run, tmp_path):
     pq.write_table(pa.table({"raw": [b"\xff"], "image": [{"bytes": b"\x89PNG"}], "n": [1]}), tmp_path / "t.parquet")
     run("publish", "t", tmp_path / "t.parquet")
     said = run("read", "t", "--output", tmp_path / "t.jsonl")
     assert [f"column {name!r} has bytes" in said for name in ("raw", "image", "n")] == [True, True, False]
+    assert json.loads((tmp_path / "t.jsonl").read_text()) == {"raw": "/w==", "image": {"bytes": "iVBORw=="}, "n": 1}
+    assert "wrote 1 row to" in said
 
 
 def test_a_check_of_a_bare_name_says_how_to_name_a_version(run):
