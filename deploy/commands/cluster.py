@@ -39,6 +39,7 @@ from replica.cli.status import describe_health, table
 from replica.cli.summaries import SummaryGroup
 from replica.consensus.interface import LEADER_REGION
 from replica.text.output import json_text, printable
+from replica.text.plurals import counted
 
 __all__ = ["cluster", "member", "parse_option"]
 
@@ -153,7 +154,8 @@ def up(
         protocol = max(found.status(), key=lambda each: each.epoch).protocol or found.layout.protocol
         names = dict.fromkeys(found.layout.host(each.engine).name for each in found.layout.replicas if each.engine)
         where = f"on {', '.join(names)}, described in {folder}" if names else f"data and logs in {folder}"
-        text = f"{len(found.endpoints)} replicas of {protocol} are ready; {where}"
+        count = len(found.endpoints)
+        text = f"{counted(count, 'replica')} of {protocol} {'is' if count == 1 else 'are'} ready; {where}"
         click.echo(printable(text))
         if found.layout.shaped_by:
             click.echo(printable(f"topology {found.layout.topology}, shaped by: {found.layout.shaped_by}"))

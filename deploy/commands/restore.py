@@ -18,6 +18,7 @@ from replica.cli import complete_backup
 from replica.cli.backup import backup_input
 from replica.cli.local_store import default_cluster_runs
 from replica.text.output import printable
+from replica.text.plurals import counted
 
 if TYPE_CHECKING:
     from replica.backup.restore import Restored
@@ -193,7 +194,7 @@ def _scratch_for(data: Path) -> Path | None:
 
 def _report(restored: Restored, what: str, *, protected: bool) -> None:
     config = restored.config
-    click.echo(printable(f"restored {restored.backup.footer.keys} keys into {config.data}"))
+    click.echo(printable(f"restored {counted(restored.backup.footer.keys, 'key')} into {config.data}"))
     click.echo(printable(f"it is {what} of cluster {config.cluster}"))
     if restored.previous is not None:
         click.echo(printable(f"the previous data is in {restored.previous}; remove it when it is no longer needed"))
@@ -222,7 +223,9 @@ def _restore_local_cluster(
     layout["options"] = dict(map(parse_option, layout["options"]))
     with _open_keys(file, snapshot) as source:
         cluster = restore_cluster(source, folder, revision_gap=revision_gap, **layout)
-        made = f"{len(cluster.layout.replicas)} replicas of {layout['protocol']} in {folder}, made from {file}"
+        made = (
+            f"{counted(len(cluster.layout.replicas), 'replica')} of {layout['protocol']} in {folder}, made from {file}"
+        )
         click.echo(printable(f"cluster {cluster.layout.cluster}: {made}"))
         with BackupReader(source) as reader:
             _report_contents(reader.header, protected=layout["tls"])

@@ -13,6 +13,7 @@ from deploy.administration.members import LEADER_TIMEOUT_S
 from deploy.commands.options import ClusterTarget, cli_errors, json_option, target_options
 from replica.cli.arguments import timeout_option
 from replica.text.output import json_text, printable
+from replica.text.plurals import counted
 from replica.wire.v1 import admin_pb2
 
 DIFFER: Final = 4
@@ -81,7 +82,8 @@ def _coordinator(target: ClusterTarget) -> str:
 def _line(replica: admin_pb2.VerifiedReplica) -> str:
     if not replica.digest:
         return f"replica {replica.replica}  took no part: {replica.problem}"
-    line = f"replica {replica.replica}  position {replica.position}  {replica.keys} keys  digest {replica.digest}"
+    keys = counted(replica.keys, "key")
+    line = f"replica {replica.replica}  position {replica.position}  {keys}  digest {replica.digest}"
     return f"{line}  {replica.problem}".rstrip()
 
 

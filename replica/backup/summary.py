@@ -14,6 +14,7 @@ from replica.kv.export import Entry
 from replica.kv.memory import MemoryStore
 from replica.kv.operations import KeyValue
 from replica.storage.snapshots.backup import BackupFooter, BackupHeader, write_pages
+from replica.text.plurals import counted
 
 Destination: TypeAlias = Path | BinaryIO
 
@@ -56,8 +57,9 @@ def describe_rights(header: BackupHeader) -> str:
     if not (auth.users or auth.roles or auth.tokens or auth.revoked):
         return "the backup has no users or roles; token files and certificates are not part of it"
     return (
-        f"rights are as of the backup, {header.created}: {len(auth.users)} users, {len(auth.roles)} roles and "
-        f"{len(auth.tokens)} tokens; repeat any revocation or password change made since"
+        f"rights are as of the backup, {header.created}: "
+        f"{counted(len(auth.users), 'user')}, {counted(len(auth.roles), 'role')} and "
+        f"{counted(len(auth.tokens), 'token')}; repeat any revocation or password change made since"
     )
 
 

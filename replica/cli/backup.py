@@ -18,6 +18,7 @@ from replica.cli.exit_status import EXIT_STATUS_HELP, USAGE, exit_on_error, fail
 from replica.cli.local_store import require_local_store, with_local_default
 from replica.files.scratch_files import scratch_file
 from replica.text.output import json_text, printable
+from replica.text.plurals import counted
 
 if TYPE_CHECKING:
     from replica.backup.summary import BackupBase, BackupSummary, Destination
@@ -211,7 +212,7 @@ def _print_summary(file: Path | None, summary: BackupSummary, *, as_json: bool, 
         click.echo(json_text(facts), err=err)
         return
     at = "" if header.per_key else f" at revision {header.revision}"
-    click.echo(printable(f"{file or '-'}: {footer.keys} keys{at} of cluster {header.cluster}"), err=err)
+    click.echo(printable(f"{file or '-'}: {counted(footer.keys, 'key')}{at} of cluster {header.cluster}"), err=err)
     click.echo(f"digest {footer.digest}", err=err)
     for warning in warnings_of(header):
         click.echo(printable(f"Warning: {warning}"), err=True)
@@ -261,7 +262,8 @@ def _lines(found: Any) -> list[str]:
         f"{', '.join(map(str, log.members)) or 'none'}, retired {', '.join(map(str, log.retired)) or 'none'}"
     )
     lines.append(
-        f"log: started {log.incarnation} times, {'admitted' if log.admitted else 'not admitted: it does not vote'}, "
+        f"log: started {counted(log.incarnation, 'time')}, "
+        f"{'admitted' if log.admitted else 'not admitted: it does not vote'}, "
         f"{log.bytes} bytes in {_tables(log.tables)}"
     )
     if log.wal_commits:
@@ -277,12 +279,12 @@ def _lines(found: Any) -> list[str]:
     )
     lines.append(
         f"state: applied {state.applied}, revision {state.revision}, compacted {state.compacted}, {state.sessions} "
-        f"sessions, {state.leases} leases"
+        f"sessions, {counted(state.leases, 'lease')}"
     )
     for each in found.snapshots:
         mark = "current" if each.current else "superseded"
         lines.append(
-            f"snapshot {each.name}: {mark}, epoch {each.epoch}, covers {each.frontier}, {each.items} items, "
+            f"snapshot {each.name}: {mark}, epoch {each.epoch}, covers {each.frontier}, {counted(each.items, 'item')}, "
             f"{each.bytes} bytes"
         )
     return lines

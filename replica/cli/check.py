@@ -13,6 +13,7 @@ import msgspec
 from replica.cli.arguments import Duration, OutputPath
 from replica.cli.lazy import one_line
 from replica.text.output import json_text, printable
+from replica.text.plurals import counted
 from replica.verification.checker import MODELS, UnknownModel, check, find_model, gc_disabled
 from replica.verification.diagram import draw_report
 from replica.verification.edn import jepsen_lines, knossos_files, porcupine_lines
@@ -133,7 +134,10 @@ def _export(projection: Projection, path: Path, reader: str) -> None:
     except OSError as error:
         raise click.BadParameter(one_line(error), param_hint="--edn") from None
     keys = len({access.key for access in accesses})
-    click.echo(printable(f"exported    {len(accesses)} register operations on {keys} keys to {path}"), err=True)
+    click.echo(
+        printable(f"exported    {counted(len(accesses), 'register operation')} on {counted(keys, 'key')} to {path}"),
+        err=True,
+    )
     for reason, count in sorted(projection.omitted.items()):
         click.echo(f"omitted     {count}: {reason}", err=True)
 
@@ -143,9 +147,10 @@ def _print(history: History, report: Report, elapsed: float) -> None:
     click.echo(f"verdict     {click.style(str(report.verdict), fg=colour, bold=True)}: {printable(report.explanation)}")
     click.echo(f"model       {report.model}: {MODELS[report.model].summary}")
     click.echo(
-        f"checked     {report.operations} operations, {report.uncertain} of unknown outcome, in {report.parts} parts"
+        f"checked     {counted(report.operations, 'operation')}, {report.uncertain} of unknown outcome, "
+        f"in {counted(report.parts, 'part')}"
     )
-    explored = f", {report.states} states" if report.states else ""
+    explored = f", {counted(report.states, 'state')}" if report.states else ""
     click.echo(f"method      {report.method}{explored}, {elapsed:.2f} s")
     for reason, count in sorted(report.unchecked.items()):
         click.echo(f"unchecked   {count}: {printable(reason)}")

@@ -16,6 +16,7 @@ from replica.cli.connection import open_store
 from replica.cli.exit_status import FAILED, exit_on_error, fail
 from replica.cli.local_store import require_local_store
 from replica.text.output import json_text, printable
+from replica.text.plurals import counted
 
 if TYPE_CHECKING:
     from replica.backup.complete.creation import CompleteReport
@@ -94,7 +95,7 @@ def back_up_all(
     elif pruned is not None and pruned.postponed:
         click.echo("pruned nothing: another backup or pruning is running there")
     elif pruned is not None:
-        click.echo(f"pruned {len(pruned.snapshots)} snapshots, {pruned.freed_bytes:,} bytes")
+        click.echo(f"pruned {counted(len(pruned.snapshots), 'snapshot')}, {pruned.freed_bytes:,} bytes")
         _echo(f"kept {name}: it has the last copy of files that are now unreachable" for name in pruned.last_copies)
     sys.exit(FAILED if report.problems else 0)
 
@@ -103,24 +104,33 @@ def _print_backup(report: CompleteReport) -> None:
     from replica.datasets.content.storage.listing import abbreviate
 
     lines = [
-        f"snapshot {report.snapshot}: {report.keys} keys at revision {report.revision} of cluster {report.cluster}"
+        (
+            f"snapshot {report.snapshot}: {counted(report.keys, 'key')} at revision {report.revision} "
+            f"of cluster {report.cluster}"
+        )
     ]
     for store in report.stores:
-        lines.append(f"{store.prefix} {store.files} files; its artifact root is {store.root}")
+        lines.append(f"{store.prefix} {counted(store.files, 'file')}; its artifact root is {store.root}")
         if store.external:
             lines.append(
                 f"{store.prefix} outside the root, and not copied (see --include): {abbreviate(store.external)}"
             )
     lines += describe_scrub(report.scrub)
-    lines.append(f"copied {report.copied_files} new files; the backup grew by {report.copied_bytes:,} bytes")
+    lines.append(f"copied {counted(report.copied_files, 'new file')}; the backup grew by {report.copied_bytes:,} bytes")
     _echo([*lines, *(f"not backed up: {problem}" for problem in report.problems)], report.warnings)
 
 
 def describe_scrub(report: ScrubReport) -> list[str]:
     """Return the lines about the reused copies that a backup has verified, and those that it never does."""
-    lines = [f"verified {report.files} reused copies, {report.bytes:,} bytes"] if report.files else []
+    lines = (
+        [f"verified {counted(report.files, 'reused copy', 'reused copies')}, {report.bytes:,} bytes"]
+        if report.files
+        else []
+    )
     if report.too_large:
-        lines.append(f"{report.too_large} copies are larger than --scrub-mib, and are left to rehearsals")
+        lines.append(
+            f"{counted(report.too_large, 'copy is', 'copies are')} larger than --scrub-mib, and left to rehearsals"
+        )
     return lines
 
 
@@ -138,8 +148,8 @@ def list_snapshots(source: str) -> None:
                 _echo([f"{name}  {error}"])
                 continue
             header, lacking = snapshot.header, len(snapshot.problems)
-            contents = f"revision {header.revision} of {header.cluster}, {snapshot.footer.keys} keys"
-            _echo([f"{name}  {contents}{f', {lacking} problems' if lacking else ''}"])
+            contents = f"revision {header.revision} of {header.cluster}, {counted(snapshot.footer.keys, 'key')}"
+            _echo([f"{name}  {contents}, {counted(lacking, 'problem')}" if lacking else f"{name}  {contents}"])
 
 
 @contextmanager
@@ -172,7 +182,7 @@ def extract_keys(source: str, snapshot: str | None, file: str) -> None:
         backups = CompleteBackups(source)
         complete = backups.read(name := backups.choose(snapshot))
         backups.write_keys(complete, sys.stdout.buffer if file == "-" else Path(file))
-    click.echo(printable(f"{file}: {complete.footer.keys} keys of snapshot {name}"), err=True)
+    click.echo(printable(f"{file}: {counted(complete.footer.keys, 'key')} of snapshot {name}"), err=True)
 
 
 def put_files_back(source: str, snapshot: str | None, artifacts: str | None, *, replace: bool) -> None:
@@ -186,7 +196,12 @@ def put_files_back(source: str, snapshot: str | None, artifacts: str | None, *, 
         backups, root = CompleteBackups(source), to_root(artifacts) if artifacts else None
         complete = backups.read(name := backups.choose(snapshot))
         report = restore_files(backups, complete, root=root, replace=replace, progress=progress)
-    lines = [f"snapshot {name}: copied {report.copied_files} of {report.files} files, {report.copied_bytes:,} bytes"]
+    lines = [
+        (
+            f"snapshot {name}: copied {report.copied_files} of {counted(report.files, 'file')}, "
+            f"{report.copied_bytes:,} bytes"
+        )
+    ]
     lines += [f"in {root}" for root in report.roots]
     if report.relocations or report.records:
         lines.append("when the store runs, record the new root:")
@@ -212,10 +227,15 @@ def rehearse(source: str | Path, snapshot: str | None) -> None:
         else:
             report = rehearsal.rehearse_repository(source, snapshot, progress)
     lines = [f"restored {report.contents} into a temporary store", *filter(None, [report.rights])]
-    lines += [f"{prefix} checked {count} objects" for prefix, count in report.objects.items()]
-    verdict = f"{len(report.problems)} problems" if report.problems else "the backup can be restored"
+    lines += [f"{prefix} checked {counted(count, 'object')}" for prefix, count in report.objects.items()]
+    verdict = counted(len(report.problems), "problem") if report.problems else "the backup can be restored"
     _echo(
-        [*lines, *report.problems, *filter(None, [report.remedy]), f"verified {report.files} files: {verdict}"],
+        [
+            *lines,
+            *report.problems,
+            *filter(None, [report.remedy]),
+            f"verified {counted(report.files, 'file')}: {verdict}",
+        ],
         report.warnings,
     )
     sys.exit(FAILED if report.problems else 0)

@@ -15,6 +15,7 @@ from replica.cli.connection import connection_options, open_store
 from replica.cli.exit_status import EXIT_STATUS_HELP, exit_on_error
 from replica.cli.summaries import SummaryGroup
 from replica.text.output import printable
+from replica.text.plurals import counted
 
 if TYPE_CHECKING:
     from replica.kv.operations import LeaseDescribed, WatchBatch
@@ -227,7 +228,7 @@ def _show_lease(described: LeaseDescribed, *, as_json: bool) -> None:
         click.echo(json.dumps(facts))
         return
     left = "?" if remaining_s is None else f"{remaining_s:.1f}"
-    click.echo(f"{described.lease}\t{described.ttl_ms / 1000:g} s\t{left} s left\t{described.count} keys")
+    click.echo(f"{described.lease}\t{described.ttl_ms / 1000:g} s\t{left} s left\t{counted(described.count, 'key')}")
     for name in described.names:
         click.echo(f"\t{escape_bytes(name)}")
 

@@ -16,6 +16,7 @@ from replica.cli.exit_status import EXIT_STATUS_HELP, FAILED, exit_on_error
 from replica.cli.summaries import SummaryGroup
 from replica.text.addresses import split_address
 from replica.text.output import json_text, printable
+from replica.text.plurals import counted
 
 if TYPE_CHECKING:
     from replica.gateways.etcd.migration import Etcd, Report, Snapshot, Synod
@@ -91,7 +92,7 @@ def abandon(*, as_json: bool, **connection: Any) -> None:
     elif keys is None:
         click.echo("there is no unfinished import; nothing was changed")
     else:
-        click.echo(f"import abandoned: {keys} keys removed, and the store is empty")
+        click.echo(f"import abandoned: {counted(keys, 'key')} removed, and the store is empty")
 
 
 def _run(work: Coroutine[Any, Any, T], *, as_json: bool) -> T:
@@ -179,12 +180,12 @@ def _etcd(source: str, *, back: bool, user: str, cacert: str, cert: str, key: st
 
 
 def _summary(report: Report, *, dry_run: bool) -> str:
-    what = f"{report.keys} keys and {report.leases} leases of revision {report.source_revision}"
+    what = f"{counted(report.keys, 'key')} and {counted(report.leases, 'lease')} of revision {report.source_revision}"
     if report.accounts_copied:
-        what = f"{len(report.accounts.users)} users, {len(report.accounts.roles)} roles, {what}"
+        what = f"{counted(len(report.accounts.users), 'user')}, {counted(len(report.accounts.roles), 'role')}, {what}"
     if dry_run:
         return f"{what} can be copied; nothing was changed"
-    resumed = f" ({report.resumed} keys by an earlier attempt)" if report.resumed else ""
+    resumed = f" ({counted(report.resumed, 'key')} by an earlier attempt)" if report.resumed else ""
     now = f"; the target is at etcd revision {report.revision}" if report.revision else ""
     return f"{what} copied{resumed} and verified{now}"
 

@@ -18,6 +18,7 @@ import msgspec
 from replica.cli.arguments import OutputPath
 from replica.system.children import safe_path
 from replica.text.output import printable_message
+from replica.text.plurals import counted
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -200,11 +201,11 @@ def _sweep(settings: RunSettings, seeds: range, jobs: int, scheduler: str | None
             click.echo(line)
         if digests:
             click.echo(f"digest of all clean runs {digest}")
-        click.echo(f"{seconds:.1f} s with {parallel} jobs: {rate:.0f} events per second per job")
+        click.echo(f"{seconds:.1f} s with {counted(parallel, 'job')}: {rate:.0f} events per second per job")
         for _, _, text in failures:
             click.echo(printable_message(text), err=True)
         if failures:
-            click.echo(f"{len(failures)} of {survey.runs + len(failures)} runs failed", err=True)
+            click.echo(f"{len(failures)} of {counted(survey.runs + len(failures), 'run')} failed", err=True)
         for text in missing:
             click.echo(text, err=True)
     if failures or missing:
@@ -392,7 +393,10 @@ def _shrink(settings: RunSettings, seed: int, path: Path | None) -> Plan:
             )
         except ValueError as error:
             raise click.ClickException(str(error)) from None
-    click.echo(f"{len(plan.faults)} faults became {len(shrunk.plan.faults)} in {shrunk.attempts} runs:", err=True)
+    click.echo(
+        f"{counted(len(plan.faults), 'fault')} became {len(shrunk.plan.faults)} in {counted(shrunk.attempts, 'run')}:",
+        err=True,
+    )
     for fault in shrunk.plan.faults:
         click.echo(f"  {fault.at:.6f} s: {fault.kind} {fault.detail} on {fault.target}", err=True)
     if path is not None:

@@ -16,6 +16,7 @@ from replica.cli.connection import connection_options, open_store
 from replica.cli.exit_status import EXIT_STATUS_HELP, FAILED, NOT_FOUND, exit_on_error, fail
 from replica.cli.status import table
 from replica.text.output import printable
+from replica.text.plurals import counted
 
 if TYPE_CHECKING:
     from replica.client import Store
@@ -187,11 +188,16 @@ def _describe(plan: RemovalPlan) -> Report:
         "remaining_access": ("leave access to any new team of this name to", grants.remaining),
     }
     lines = [f"{action}: {', '.join(names)}" for action, names in access.values() if names]
-    lines.append(f"delete {plan.keys:,} keys")
+    lines.append(f"delete {counted(plan.keys, 'key', grouped=True)}")
     for place, found in plan.files.items():
-        lines.append(f"delete {found.files:,} files, {format_bytes(found.file_bytes)}, in {place.root}")
+        lines.append(
+            f"delete {counted(found.files, 'file', grouped=True)}, {format_bytes(found.file_bytes)}, in {place.root}"
+        )
     if plan.unknown:
-        lines.append(f"of those, {len(plan.unknown):,} directories may be another cluster's, such as {plan.unknown[0]}")
+        lines.append(
+            f"of those, {counted(len(plan.unknown), 'directory', 'directories')} may be another cluster's, "
+            f"such as {plan.unknown[0]}"
+        )
     if plan.other_stores:
         lines.append(
             f"leave the files of the stores {', '.join(plan.other_stores)}, whose keys it deletes: to free "

@@ -47,6 +47,7 @@ from replica.metadata.storage.database import PREFIX, Database
 from replica.metadata.storage.keys import ALIAS, KIND_AT_SOURCE, LAYOUT_3, leading_id, trailing_id, type_number
 from replica.metadata.traces.check import record_faults
 from replica.text.output import printable
+from replica.text.plurals import counted
 
 FAULTS_MAX: Final = 1000
 """Faults whose descriptions are kept; the rest are only counted."""
@@ -91,11 +92,19 @@ class Report(msgspec.Struct):
 
     def __str__(self) -> str:
         counts = (
-            f"revision {self.revision}: {self.types} types, {self.objects} objects, {self.edges} edges, "
-            f"{self.names} names, {self.entries} index entries, {self.versions} versions, {self.aliases} aliases, "
-            f"{self.records} audit records, {self.chunks} chunks of metrics, {self.tags} tags"
+            counted(self.types, "type"),
+            counted(self.objects, "object"),
+            counted(self.edges, "edge"),
+            counted(self.names, "name"),
+            counted(self.entries, "index entry", "index entries"),
+            counted(self.versions, "version"),
+            counted(self.aliases, "alias", "aliases"),
+            counted(self.records, "audit record"),
+            counted(self.chunks, "chunk") + " of metrics",
+            counted(self.tags, "tag"),
         )
-        return f"{counts}: {self.count or 'no'} fault{'' if self.count == 1 else 's'}"
+        faults = counted(self.count, "fault") if self.count else "no faults"
+        return f"revision {self.revision}: {', '.join(counts)}: {faults}"
 
 
 async def check(

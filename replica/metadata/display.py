@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 from replica.extras import install_command
 from replica.metadata.errors import MissingLibrary
 from replica.text.output import html_text, printable
+from replica.text.plurals import counted
 
 if TYPE_CHECKING:
     import pandas as pd
@@ -51,7 +52,8 @@ def mark_incomplete(frame: pd.DataFrame, omitted: str, *, warn: bool) -> pd.Data
     frame.attrs["complete"] = not omitted
     if omitted and warn:
         warnings.warn(
-            f"This frame has only {len(frame)} rows. {omitted} Pass partial=True to accept that.", stacklevel=3
+            f"This frame has only {counted(len(frame), 'row')}. {omitted} Pass partial=True to accept that.",
+            stacklevel=3,
         )
     return frame
 

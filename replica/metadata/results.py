@@ -14,6 +14,7 @@ import msgspec
 from replica.metadata import display
 from replica.metadata.model import AnyObject, Edge, Execution, MetricSummary, Point
 from replica.text.output import printable
+from replica.text.plurals import counted
 
 if TYPE_CHECKING:
     import pandas as pd
@@ -69,7 +70,7 @@ class Lineage(msgspec.Struct, frozen=True, kw_only=True):
 
     def __repr__(self) -> str:
         root, more = printable(self.nodes[self.root].label), ", and there are more" if self.cut else ""
-        return f"<Lineage of {root}: {len(self.nodes)} objects, {len(self.edges)} edges{more}>"
+        return f"<Lineage of {root}: {counted(len(self.nodes), 'object')}, {counted(len(self.edges), 'edge')}{more}>"
 
     def to_pandas(self, *, partial: bool = False) -> pd.DataFrame:
         """Return a DataFrame with a row for each edge.
@@ -109,7 +110,7 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
 
     def __repr__(self) -> str:
         older = "" if self.complete else ", and older ones that are not shown"
-        return f"<History of {len(self.states)} states{older}>"
+        return f"<History of {counted(len(self.states), 'state')}{older}>"
 
     def to_pandas(self, *, partial: bool = False) -> pd.DataFrame:
         """Return a DataFrame indexed by revision.

@@ -35,6 +35,7 @@ from replica.metadata.sync import Metadata
 from replica.metadata.traces.check import file_faults
 from replica.metadata.traces.files import TraceFiles
 from replica.storage.snapshots.backup import BackupReader
+from replica.text.plurals import counted
 
 from .files import Placement, copy_files, place_files
 from .scratch import TIMEOUT_S, UNREADABLE, find_stores, scratch_directory, scratch_store
@@ -196,12 +197,12 @@ def _check_keys(file: Path, store: Store, revision: int) -> RehearsalReport:
     with BackupReader(file) as reader:
         header, footer = reader.header, reader.verify()
     report = RehearsalReport(
-        contents=f"{footer.keys} keys at revision {header.revision} of cluster {header.cluster}",
+        contents=f"{counted(footer.keys, 'key')} at revision {header.revision} of cluster {header.cluster}",
         rights=describe_rights(header),
         warnings=warnings_of(header),
     )
     if (restored := store.count(prefix=b"", revision=revision)) != footer.keys:
-        report.problems.append(f"the restored store has {restored} keys instead of {footer.keys}")
+        report.problems.append(f"the restored store has {counted(restored, 'key')} instead of {footer.keys}")
     for prefix in find_stores(file):
         try:
             checked = store.call(partial(check, prefix=prefix, at=revision))

@@ -19,6 +19,7 @@ from replica.metadata.backup.repository import BackupError
 from replica.metadata.storage.artifact_root import PROBE_FILE, PROBE_TIMEOUT_S, consoles_of
 from replica.metadata.storage.file_paths import STORES, to_location
 from replica.storage.data_directory import base_name
+from replica.text.plurals import counted
 
 _ADVICE: Final = "Run this where the console's storage is mounted; with Compose, in the service `backup`"
 
@@ -83,7 +84,7 @@ class VisibilityCheck:
     def find_problems(self) -> list[str]:
         """Return a problem for each store whose console lacks files."""
         return [
-            f"{each.prefix} the console does not see {len(missing)} files in {each.served_root}, such as "
+            f"{each.prefix} the console does not see {counted(len(missing), 'file')} in {each.served_root}, such as "
             f"{min(missing)}. {_ADVICE}"
             for each in self._expectations
             if (missing := self._find_missing(each))

@@ -14,6 +14,7 @@ from replica.cli.datasets.stores import open_metadata, open_version, record_opti
 from replica.cli.datasets.versions import content_errors
 from replica.cli.md.common import store_options
 from replica.text.output import json_text, printable
+from replica.text.plurals import counted
 
 if TYPE_CHECKING:
     from replica.datasets.exploration import ColumnProfile, Diff, Duplicate, Overlap, Profile
@@ -151,7 +152,7 @@ def _overlaps(
     overlaps: Sequence[Overlap], named: Sequence[Duplicate], where: str, verb: str = "are also in"
 ) -> Iterator[str]:
     for each in overlaps:
-        yield printable(f"{where}{each.count:,} samples of {each.second} {verb} {each.first}")
+        yield printable(f"{where}{counted(each.count, 'sample', grouped=True)} of {each.second} {verb} {each.first}")
         own = [pair for pair in named if (pair.original.split, pair.sample.split) == (each.first, each.second)]
         yield from _named(own, each.count)
 

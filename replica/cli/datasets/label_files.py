@@ -20,6 +20,7 @@ from replica.datasets.detection.origin import Origin, origin_path
 from replica.datasets.detection.spreadsheets import ColumnFormats, is_rewrite
 from replica.files.textfiles import TextFileError
 from replica.text.output import printable
+from replica.text.plurals import counted
 from replica.text.spreadsheets import escape_formulas
 
 
@@ -95,7 +96,9 @@ def write_rows(path: Path, found: Findings, known: Labels, source: Source) -> No
     cells = {place: value for place, value in values.items() if value is not None}
     rows = [(str(row + 1), *(cells.get((row, k), table.value(row, k)) for k in columns)) for row in (*chosen, *whole)]
     if left_out := len(kept) - len(whole) * len(columns):
-        _note(f"{path} cannot hold the {left_out} labels of single cells: keep giving their file with --labels")
+        _note(
+            f"{path} cannot hold the {counted(left_out, 'label')} of single cells: keep giving their file with --labels"
+        )
     _write(path, ("row", *table.names), rows)
     _write_origin(path, table, rows, _corrections(table, [each for each in kept if each[0] in whole]), source)
 
@@ -133,7 +136,10 @@ def _unless_of_another_table(path: Path, table: Table, labels: Labels, new: int)
     if len(table.names) > 1 and None not in labels.right and labels.wrong.mean() > 0.5 and _has_rows(table, labels):
         _note(f"most cells of {path} differ from this table's, so its rows are not kept as labels")
         return Labels.of(table, None)
-    _note(f"{path} keeps {new} labels that it already had: if they are about another table, delete it and repeat")
+    _note(
+        f"{path} keeps {counted(new, 'label')} that it already had: "
+        "if they are about another table, delete it and repeat"
+    )
     return labels
 
 

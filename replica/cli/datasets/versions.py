@@ -19,6 +19,7 @@ from replica.cli.md.common import store_options
 from replica.extras import extra
 from replica.files.atomic_files import AtomicFile
 from replica.text.output import json_text, printable
+from replica.text.plurals import counted
 
 KINDS: Final = ("dataset", "annotation", "split")
 ROWS_SHOWN: Final = 20
@@ -138,7 +139,7 @@ def read(
         if output is not None:
             _write(table, output)
     if output is not None:
-        click.echo(f"wrote {len(table)} rows to {printable(str(output))}", err=as_json)
+        click.echo(f"wrote {counted(len(table), 'row')} to {printable(str(output))}", err=as_json)
         return
     rows = table.to_pylist()
     if as_json:

@@ -15,6 +15,7 @@ from replica.cli.local_store import with_local_default
 from replica.cli.md.common import at_option, check_source, check_team, extra_exit_statuses, store_options
 from replica.extras import MissingExtra, missing_extra, require
 from replica.text.output import json_text, printable
+from replica.text.plurals import counted
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator
@@ -106,7 +107,7 @@ def export_command(
     if as_json and file != "-":
         click.echo(json_text({"file": file, "records": count}))
     elif file != "-":
-        click.echo(f"{count} records written to {printable(file)}")
+        click.echo(f"{counted(count, 'record')} written to {printable(file)}")
 
 
 @click.command("import", epilog=EXIT_STATUS_HELP)
@@ -243,12 +244,12 @@ def print_import_report(report: ImportReport, *, as_json: bool) -> None:
     for each in report.planned:
         click.echo(f"new: {printable(each)}")
     click.echo(f"{'would be added' if report.dry_run else 'added'}: {_counted(report.added)}")
-    for label, counted in (("updated", report.updated), ("removed", report.removed), ("there already", report.there)):
-        if counted:
-            click.echo(f"{label}: {_counted(counted)}")
+    for label, kinds in (("updated", report.updated), ("removed", report.removed), ("there already", report.there)):
+        if kinds:
+            click.echo(f"{label}: {_counted(kinds)}")
     filled = {name: each for name, each in report.tables.items() if each.imported or each.left}
     for name, rows in filled.items():
-        click.echo(f"table {printable(name)}: {rows.imported} of {rows.imported + rows.left} rows imported")
+        click.echo(f"table {printable(name)}: {rows.imported} of {counted(rows.imported + rows.left, 'row')} imported")
     if len(filled) < len(report.tables):
         click.echo(f"{len(report.tables) - len(filled)} other tables are empty")
     for what, count in report.left_out.items():

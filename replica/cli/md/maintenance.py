@@ -25,6 +25,7 @@ from replica.cli.md.common import (
 )
 from replica.cli.md.import_export import plan_options, print_import_report, target_connection
 from replica.text.output import json_text, printable
+from replica.text.plurals import counted
 
 FAULTS: Final = 1
 """The exit status if an invariant is violated, or a file is missing or damaged."""
@@ -66,12 +67,13 @@ def check(*, with_files: bool, artifacts: str | None, at: int | None, as_json: b
     if as_json:
         click.echo(json_text(to_builtins(report) | {"files": to_builtins(files)}))
     else:
-        checked = f"checked {files.files} files of {files.artifacts} artifacts; {files.external} others are external"
+        checked = f"checked {counted(files.files, 'file')} of {counted(files.artifacts, 'artifact')}"
+        checked += f"; {counted(files.external, 'other is', 'others are')} external"
         _echo([*report.faults, *([checked] if with_files else []), str(report)])
         if files.empty_models:
             click.echo(printable(f"Warning: {describe_empty_models(files.empty_models)}"), err=True)
         for root, count in files.roots.items():
-            warning = f"Warning: {count} artifacts have missing or damaged files in {root}"
+            warning = f"Warning: {counted(count, 'artifact has', 'artifacts have')} missing or damaged files in {root}"
             advice = f"If they have moved: synod md relocate {shlex.quote(root)} NEW"
             click.echo(printable(f"{warning}{'' if with_files else ' (--files lists them)'}. {advice}"), err=True)
     if report.count:
@@ -92,7 +94,7 @@ def relocate(*, old: str, new: str, dry_run: bool, force: bool, as_json: bool, *
     """
     with _file_access(), open_metadata(as_json=as_json, strict=True, **connection) as metadata:
         report = metadata.relocate(old, new, dry_run=dry_run, force=force)
-    line = f"{report.relocated} objects {'would be ' if dry_run else ''}relocated"
+    line = f"{counted(report.relocated, 'object')} {'would be ' if dry_run else ''}relocated"
     if not report.relocated and not report.problems:
         line += f": no address is below {old}"
     _finish(report, [line], [f"not relocated: {problem}" for problem in report.problems], as_json=as_json)
@@ -138,9 +140,12 @@ def backup(
     for warning in report.scrub.warnings:
         click.echo(printable(f"Warning: {warning}"), err=True)
     lines = [
-        f"snapshot {report.snapshot}: {report.records} records at revision {report.revision}, {report.files} files",
+        (
+            f"snapshot {report.snapshot}: {counted(report.records, 'record')} at revision {report.revision}, "
+            f"{counted(report.files, 'file')}"
+        ),
         *describe_scrub(report.scrub),
-        f"copied {report.copied_files} new files; the backup grew by {report.copied_bytes:,} bytes",
+        f"copied {counted(report.copied_files, 'new file')}; the backup grew by {report.copied_bytes:,} bytes",
     ]
     if report.external:
         lines.append(f"outside the artifact root, and not copied (see --include): {abbreviate(report.external)}")
@@ -214,7 +219,8 @@ def restore(
         if report.imported.revivable:
             click.echo("--model NAME brings back a deleted model, and --revive-purged any other purged version")
     verb = "would copy" if dry_run else "copied"
-    line = f"snapshot {name}: {verb} {report.copied_files} of {report.files} files, {report.copied_bytes:,} bytes"
+    files = counted(report.files, "file")
+    line = f"snapshot {name}: {verb} {report.copied_files} of {files}, {report.copied_bytes:,} bytes"
     _finish(report, [line], report.problems, as_json=as_json)
 
 

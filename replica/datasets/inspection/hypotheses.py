@@ -20,6 +20,7 @@ import numpy as np
 
 from replica.datasets.inspection.errors import InspectionError, WrongLabels, WrongShape
 from replica.datasets.inspection.records import Array, Block, Grid, digest, rows_of
+from replica.text.plurals import counted
 
 Kind: TypeAlias = Literal["binary", "categorical", "numeric"]
 
@@ -47,7 +48,7 @@ class Hypotheses:
         """Raise `WrongShape` if these are the labels of another number of records."""
         if self.records is not None and self.records != count:
             raise WrongShape(
-                f"the annotation {self.names[0]!r} has {self.records} records, and the data have "
+                f"the annotation {self.names[0]!r} has {counted(self.records, 'record')}, and the data have "
                 f"{'more' if count > self.records else 'fewer'}: {count}. Give labels for exactly these records"
             )
 
@@ -66,13 +67,16 @@ class Hypotheses:
         padded = tokenized and getattr(output, "ndim", 0) == 3 and block.lengths is not None
         if padded and output.shape[1] not in {max(map(len, block.records)), block.longest}:
             raise WrongShape(
-                f"{source_name} returned {output.shape[1]} labels per record, which may be meant per token or per "
+                f"{source_name} returned {counted(output.shape[1], 'label')} per record, "
+                "which may be meant per token or per "
                 "character: return a list with one label per character (or per word of a list) for each record"
             )
         if self.kind == "categorical":
             return self._one_hot(rows[:, 0], source_name), grid
         if rows.shape[1] != len(self.names):
-            raise WrongShape(f"{source_name} returned {rows.shape[1]} labels for {len(self.names)} names")
+            raise WrongShape(
+                f"{source_name} returned {counted(rows.shape[1], 'label')} for {counted(len(self.names), 'name')}"
+            )
         if self.kind == "numeric":
             if rows.dtype.kind not in "biuf" or not np.isfinite(rows).all():
                 raise WrongLabels(f"{source_name} returned labels that are not finite numbers; leave such records out")
@@ -267,7 +271,7 @@ def _from_labels(name: str, values: Any) -> Hypotheses:
 
     def function(block: Block) -> Any:
         if block.places.max() >= len(held):
-            raise WrongShape(f"the annotation {name!r} has {len(held)} records, and the data have more")
+            raise WrongShape(f"the annotation {name!r} has {counted(len(held), 'record')}, and the data have more")
         return [held[place] for place in block.places] if isinstance(held, list) else held[block.places]
 
     content = digest([each.tolist() for each in held] if isinstance(held, list) else held)

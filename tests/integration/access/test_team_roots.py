@@ -56,7 +56,7 @@ def test_restored_files_must_be_visible_to_a_console_that_answers(site, tmp_path
         assert "no file was restored" in site.run("restore saved --files", 1).stderr
         assert not site.root.exists()
         for _ in range(2):
-            assert "does not see 1 files" in site.run(f"restore saved --files --artifacts {site.root}", 1).stdout
+            assert "does not see 1 file " in site.run(f"restore saved --files --artifacts {site.root}", 1).stdout
     shutil.rmtree(site.root)
     assert not site.run("restore saved --files").stderr
     assert site.request("GET", weights).text == "weights"

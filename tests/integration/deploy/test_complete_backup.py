@@ -112,7 +112,7 @@ def test_everything_is_restored_with_its_ids(cluster, vision, root, tmp_path, mo
     shutil.rmtree(tmp_path / "data")
 
     untouched = files_in(Path("backup")), vision.revision()
-    assert "1 users" in synod("restore backup --rehearse").stdout
+    assert "1 user," in synod("restore backup --rehearse").stdout
     assert (untouched, root.exists()) == ((files_in(Path("backup")), vision.revision()), False)
     assert "--files" in synod("restore backup --endpoints file:new").stderr
     synod("restore backup --files")
@@ -320,7 +320,7 @@ def test_the_timers_command_prunes_and_refuses_a_reader(root, tmp_path):
 def test_a_sample_of_each_format_is_restored(root, tmp_path, version):
     with tarfile.open(PROJECT / "tests" / "formats" / "complete-backup" / f"{version}.tar.xz") as archive:
         archive.extractall(tmp_path, filter="data")
-    assert "1 users" in synod("restore backup --endpoints file:new").stdout
+    assert "1 user," in synod("restore backup --endpoints file:new").stdout
     assert "copied 5 of 5" in synod(f"restore backup --files --artifacts {root}").stdout
     with connect("file:new") as store:
         md = Metadata(store, prefix="vision/")
@@ -348,7 +348,7 @@ def test_a_cluster_without_a_total_order_has_only_keys(root, tmp_path):
     with shared_nodes(tmp_path, 1, protocol__name="abd") as url, connect(url) as store:
         store.put("plain", "1")
         assert (back_up(f"--endpoints {url} --keep 1")["keys"]) == 1
-    assert "1 keys" in synod("restore backup --rehearse").stdout
+    assert "1 key " in synod("restore backup --rehearse").stdout
 
 
 @pytest.mark.parametrize(

@@ -124,7 +124,7 @@ async def test_leases_altered_by_the_migration_are_reported(tmp_path, store):
     path = snapshot_of(tmp_path / "etcd.db", items, [(10, 9_000_000_000)])
     ended, shortened = (await run(path, store, dry_run=True)).warnings
     assert "2 keys, such as b'00001', have leases that the source no longer has" in ended
-    assert "1 leases" in shortened
+    assert "1 lease " in shortened
 
 
 async def test_every_damaged_snapshot_is_refused_before_anything_is_written(tmp_path, address, store):

@@ -330,7 +330,7 @@ async def test_a_live_etcd_is_reached_by_mutual_tls_in_both_directions(tmp_path,
     for flags in (("--cacert", other, *client), ("--cacert", tls.authority)):
         assert "nothing was changed" in (await synod_migrate(synod, "etcd", address, *flags, status=1)).stderr
     flags = ("--cacert", tls.authority, *client)
-    assert "1 keys and 0 leases" in (await synod_migrate(synod, "etcd", f"https://{address}", *flags)).stdout
+    assert "1 key and 0 leases" in (await synod_migrate(synod, "etcd", f"https://{address}", *flags)).stdout
     await put(synod, b"b", b"back")
     await synod_migrate(synod, "etcd", f"https://{address}", "--back", *flags)
     assert await etcdctl("--endpoints", f"https://{address}", *flags, "get", "b") == b"b\nback\n"

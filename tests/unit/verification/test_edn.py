@@ -103,7 +103,7 @@ def export(tmp_path, *arguments, key="x"):
 
 def test_the_command_exports_beside_its_verdict_and_overwrites_no_history(tmp_path):
     arguments = ("--edn", tmp_path / "keys", "--edn-for", "knossos")
-    assert "3 register operations on 1 keys" in export(tmp_path, *arguments).stderr
+    assert "3 register operations on 1 key " in export(tmp_path, *arguments).stderr
     assert len(parsed((tmp_path / "keys" / "000000.edn").read_text())) == 8
     assert export(tmp_path, *arguments).exit_code == 2
     assert export(tmp_path, "--edn", tmp_path / "history.jsonl").exit_code == 2

@@ -25,6 +25,7 @@ from replica.datasets.content.errors import NotATable
 from replica.datasets.content.options import ReadOptions, Warn
 from replica.datasets.content.tables.formats import TableFile, suffix_of
 from replica.datasets.non_data_rows import SAMPLE_ROWS, describe_non_data_row, may_be_totals
+from replica.text.plurals import counted
 
 SAMPLE_LINES: Final = 300
 SAMPLE_BYTES: Final = 1 << 16
@@ -307,7 +308,8 @@ def _scan(file: TableFile, base: Dialect, options: ReadOptions) -> ScanResult:
                             continue
                     elif dialect.separator and any(row[width:]):
                         raise MalformedRow(
-                            f"line {dialect.skip + start} has {len(row)} cells and the header {width}: put quotes "
+                            f"line {dialect.skip + start} has {counted(len(row), 'cell')} and the header {width}: "
+                            "put quotes "
                             "around a cell that holds the separator, or set separator or skip_rows"
                         )
                     else:

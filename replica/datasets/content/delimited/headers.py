@@ -10,6 +10,7 @@ from typing import Final
 from replica.datasets.content.errors import NotATable
 from replica.datasets.content.options import ReadOptions, Warn
 from replica.datasets.simple_csv import COLUMN_NAME, count_filled, is_group_row
+from replica.text.plurals import counted
 
 Row = list[str]
 
@@ -73,7 +74,7 @@ def find_header(rows: Sequence[Row], options: ReadOptions, warn: Warn) -> tuple[
     names = [cell.strip() for cell in table[0]] if header else [""] * max(map(len, table))
     if options.names is not None:
         if len(options.names) != len(names):
-            raise NotATable(f"has {len(names)} columns, and the option names has {len(options.names)}")
+            raise NotATable(f"has {counted(len(names), 'column')}, and the option names has {len(options.names)}")
         names = list(options.names)
     return start + bool(header), names
 

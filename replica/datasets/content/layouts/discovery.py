@@ -36,6 +36,7 @@ from replica.datasets.content.manifest import (
 from replica.datasets.content.options import ReadOptions
 from replica.datasets.content.storage.listing import abbreviate
 from replica.datasets.content.tables.formats import SUFFIXES, UNSUPPORTED, TableFile, suffix_of
+from replica.text.plurals import counted
 
 WARNINGS_MAX: Final = 20
 CARD_BYTES_MAX: Final = 4 << 20
@@ -74,7 +75,7 @@ class Warnings:
         """Return up to `WARNINGS_MAX` messages, followed by a count of the rest."""
         lines = [f"{abbreviate(files, 3)}: {message}" if files else message for message, files in self._files.items()]
         more = len(lines) - WARNINGS_MAX
-        return (*lines[:WARNINGS_MAX], *([f"and {more} more warnings"] if more > 0 else []))
+        return (*lines[:WARNINGS_MAX], *([f"and {counted(more, 'more warning')}"] if more > 0 else []))
 
 
 @dataclass(slots=True)

@@ -9,6 +9,7 @@ from replica.gateways.etcd.ranges import to_etcd_revision
 from replica.kv import operations as kv
 from replica.kv.history_origin import REVISION_GAP
 from replica.kv.importer import problem_with
+from replica.text.plurals import counted
 
 from .model import MigrationError, Problems, Progress, Report
 from .staging import Source, Stage, batches
@@ -35,7 +36,9 @@ async def revision_to_resume(target: Synod) -> int:
     if keys := await target.count():
         finished = status.phase == kv.ImportPhase.FINISHED
         earlier = f" (an import of revision {status.source_revision + 1} has finished here)" if finished else ""
-        raise MigrationError(f"nothing was changed, because the target is not empty: it has {keys} keys{earlier}")
+        raise MigrationError(
+            f"nothing was changed, because the target is not empty: it has {counted(keys, 'key')}{earlier}"
+        )
     return 0
 
 
@@ -77,7 +80,9 @@ def lease_warnings(stage: Stage) -> list[str]:
     """Return a warning if Synod shortens the time to live of any lease."""
     limit_s = kv.LEASE_TTL_MS_MAX // 1000
     count = sum(ttl_s > limit_s for ttl_s in stage.leases.values())
-    return [f"the time to live of {count} leases is shortened to Synod's limit of {limit_s} s"] if count else []
+    return (
+        [f"the time to live of {counted(count, 'lease')} is shortened to Synod's limit of {limit_s} s"] if count else []
+    )
 
 
 async def check_source(target: Synod, fingerprint: bytes) -> kv.ImportStatus:

@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import Final, Protocol
 
 from replica.kv.operations import KeyValue
+from replica.text.plurals import counted
 
 from .model import MigrationError, Problems, Progress, Report
 from .staging import Stage, batches
@@ -101,7 +102,7 @@ async def _mark_already_copied(stage: Stage, target: Target) -> int:
         staged = stage.get(found.key)
         if staged is None or (staged.value, staged.lease) != (found.value, found.lease):
             raise MigrationError(
-                f"nothing was changed, because the target is not empty: it has {count} keys, and "
+                f"nothing was changed, because the target is not empty: it has {counted(count, 'key')}, and "
                 f"{found.key[:200]!r} is not from this source"
             )
         stage.mark_copied(found.key)

@@ -120,5 +120,5 @@ def test_labels_fit_their_records():
         hypothesis("short", lambda texts: [[1] for _ in texts]).labels(block)
     with pytest.raises(WrongShape, match="expected \\(records, height, width\\)"):
         masks({"flat": np.zeros((2, 3))})
-    with pytest.raises(WrongShape, match="has 1 records, and the data have more"):
+    with pytest.raises(WrongShape, match="has 1 record, and the data have more"):
         annotated({"few": [1]})[0].labels(block)
