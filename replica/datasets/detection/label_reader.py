@@ -30,6 +30,7 @@ from replica.datasets.detection.row_index import RowIndex
 from replica.datasets.detection.spreadsheets import (
     REWRITTEN,
     ColumnFormats,
+    SpreadsheetEvidence,
     has_lost_last_zeros,
     is_bare_number_of,
     is_date,
@@ -100,6 +101,7 @@ class LabelReader:
             lambda name: ColumnFormats(table.columns[table.names.index(name)], in_workbook=is_workbook)
         )
         self._omissions = Omissions()
+        self._evidence = SpreadsheetEvidence((), is_workbook=is_workbook)
 
     def labels(self, names: Sequence[str], rows: Sequence[Sequence[str]]) -> Labels:
         """Parse corrected rows or answered questions. Raises `TableError`."""
@@ -156,6 +158,12 @@ class LabelReader:
 
     def _identify_cells(self, lines: Sequence[Mapping[str, str]]) -> list[_Cell]:
         recorded = [self._recorded_cell(line) for line in lines]
+        values = [
+            (cell.value, line.get("value", cell.value)) for line, cell in zip(lines, recorded, strict=True) if cell
+        ]
+        self._evidence = SpreadsheetEvidence(
+            [pair for pair in values if is_rewrite(*pair)], is_workbook=self._is_workbook
+        )
         is_moved = any(recorded) and not self._is_same_table
         cells = []
         for line, cell in zip(lines, recorded, strict=True):
@@ -196,6 +204,8 @@ class LabelReader:
         return right
 
     def _looks_rewritten(self, cell: _Cell, line: Mapping[str, str], right: str, *, is_suggestion: bool) -> bool:
+        if self._is_in_doubt(cell, right):
+            return True
         if self._is_trusted(cell, right):
             return False
         formats = self._formats(cell.column)
@@ -245,15 +255,17 @@ class LabelReader:
             for k in sorted(shown.keys() - cells.keys()):  # the origin had no such column
                 self._omissions.add(CHANGED, number, table.names[k], shown[k])
             parsed.append((cells, shown))
-        was_saved = self._is_workbook or any(
-            is_rewrite(cell.value, shown[k]) and self._formats(cell.column).is_reformatting(cell.value, shown[k])
+        rewrites = [
+            (cell.value, shown[k])
             for cells, shown in parsed
             for k, cell in cells.items()
-        )
+            if is_rewrite(cell.value, shown[k]) and self._formats(cell.column).is_reformatting(cell.value, shown[k])
+        ]
+        self._evidence = SpreadsheetEvidence(rewrites, is_workbook=self._is_workbook)
         for cells, shown in parsed:
-            yield from self._read_row(cells, shown, was_saved=was_saved)
+            yield from self._read_row(cells, shown)
 
-    def _read_row(self, cells: Mapping[int, _Cell], shown: Mapping[int, str], *, was_saved: bool) -> Iterator[_Label]:
+    def _read_row(self, cells: Mapping[int, _Cell], shown: Mapping[int, str]) -> Iterator[_Label]:
         rights = {}
         for k, cell in cells.items():
             if shown[k] in spellings(cell.value):
@@ -267,16 +279,18 @@ class LabelReader:
             if is_foreign:
                 if is_wrong:
                     self._omissions.add(FOREIGN, cell.number, cell.column, right)
-            elif is_wrong and self._is_rewritten_in_row(cell, right, was_saved=was_saved):
+            elif is_wrong and self._is_rewritten_in_row(cell, right):
                 self._omissions.add(REWRITTEN, cell.number, cell.column, right)
             elif (place := self._place(cell, right, is_wrong=is_wrong)) is not None:
                 yield *place, is_wrong, right
 
-    def _is_rewritten_in_row(self, cell: _Cell, right: str, *, was_saved: bool) -> bool:
+    def _is_rewritten_in_row(self, cell: _Cell, right: str) -> bool:
         """Respelling a value as its column does is a correction, unless the file shows a spreadsheet at work."""
+        if self._is_in_doubt(cell, right):
+            return True
         if self._is_trusted(cell, right):
             return False
-        if self._is_rewrite(cell.value, right) and (was_saved or has_lost_last_zeros(cell.value, right)):
+        if self._is_rewrite(cell.value, right) and (self._evidence.was_saved or has_lost_last_zeros(cell.value, right)):
             return True
         return self._formats(cell.column).is_damaged(right)
 
@@ -354,11 +368,15 @@ class LabelReader:
         proposed = self._proposal(cell)
         if not proposed or shown in spellings(proposed):
             return proposed or None
-        if not self._is_rewrite(proposed, shown):
+        if not (self._is_rewrite(proposed, shown) and self._evidence.explains(proposed, shown)):
             return None
-        # Nothing tells a spreadsheet's copy from the same edit by the user, such as 1,234 that became 1.234.
         self._omissions.add(RESTORED, cell.number, cell.column, proposed)
         return proposed
+
+    def _is_in_doubt(self, cell: _Cell, right: str) -> bool:
+        """Return True if either the user or a spreadsheet changed what the check wrote, as from 1,234 to 1.234."""
+        proposed = self._proposal(cell)
+        return bool(proposed and not self._reformat and self._is_rewrite(proposed, right))
 
     def _is_rewrite(self, value: str, shown: str) -> bool:
         return is_rewrite(value, shown) or (self._is_workbook and is_bare_number_of(value, shown))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import re
 from collections import Counter
+from collections.abc import Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import cached_property
@@ -34,6 +35,8 @@ CHARACTERS_MAX: Final = 40
 DIGITS_MAX: Final = 15
 """A spreadsheet replaces further digits by zeros."""
 _THOUSANDS: Final = re.compile(r"[+-]?\d{1,3}(?:,\d{3})+(?:\.\d+)?")
+_ONE_COMMA: Final = re.compile(r"(?<![\d.,])[1-9]\d{0,2},\d{3}(?![\d.,])")
+"""The comma may separate thousands or decimals."""
 _CURRENCY: Final = re.compile(r"\s?[$\u20ac\u00a3\u00a5]\s?")
 _SYMBOL: Final = re.compile(rf"%|{_CURRENCY.pattern}")
 _DECIMAL_COMMA: Final = str.maketrans(",", ".", ". \u00a0\u202f")
@@ -95,6 +98,37 @@ def is_rewrite(value: str, shown: str) -> bool:
     if form_of(value) == form_of(shown) and old != new and sorted(old) == sorted(new):  # day and month were exchanged
         return False
     return may_be_rewritten(value, shown) or (value.strip() != value and may_be_same(value.strip(), shown))
+
+
+class SpreadsheetEvidence:
+    """What a spreadsheet did to the cells of a file that the user had no reason to edit.
+
+    Args:
+        rewrites: The original and the present text of each such cell that differs.
+        is_workbook: Whether the file is a workbook.
+    """
+
+    def __init__(self, rewrites: Sequence[tuple[str, str]], *, is_workbook: bool) -> None:
+        self.was_saved = is_workbook or bool(rewrites)
+        self._rewrites = rewrites
+
+    def explains(self, value: str, shown: str) -> bool:
+        """Return True if a possible rewrite of a value is the spreadsheet's work, and cannot mean another value."""
+        if _ONE_COMMA.search(value) or _ONE_COMMA.search(shown):
+            return False
+        if _is_ambiguous_date(shown):  # 4/3/2020 may be 2020-03-04, or the user's correction of it
+            return self._date is not None and restore_date(shown, *self._date) == value
+        return self.was_saved or has_lost_digits(value, shown)
+
+    @cached_property
+    def _date(self) -> tuple[str, str] | None:
+        """A rewritten date that shows the order of day and month."""
+        return next((pair for pair in self._rewrites if restore_date(pair[1], *pair) == pair[0]), None)
+
+
+def _is_ambiguous_date(value: str) -> bool:
+    day, _, _ = _split_time(value)
+    return len({_parse_date(day, form) for form in _DATES} - {None}) > 1
 
 
 class ColumnFormats:

@@ -374,3 +374,37 @@ def test_findings_apply_after_pandas_has_emptied_a_placeholder(tmp_path):
     origin_path(path).write_bytes(msgspec.json.encode(origin))
     write(path, [["row", "column", "value", "suggestion"], [1, "town", "Bostn", "Boston"], [2, "price", "", "4"]])
     assert [(each.value, each.suggestion) for each in read_findings(path, table)] == [("Bostn", "Boston"), ("N/A", "4")]
+
+
+@pytest.mark.parametrize(
+    ("value", "shown", "suggested", "typed"),
+    [
+        ("x", "x", "1,234", "1.234"),
+        ("x", "x", "1,234", "1234"),
+        ("x", "x", "1,5", "1.5"),
+        ("x", "x", "2020-03-14", "14.03.2020"),
+        ("1,235", "1.235", "1,234", "1.234"),
+    ],
+)
+@pytest.mark.parametrize("kind", ["findings", "questions", "rows"])
+def test_an_edited_suggestion_is_never_replaced_by_the_original(tmp_path, *, kind, value, shown, suggested, typed):
+    write(tmp_path / "t.csv", [["name", "n"], ["Ann", value], ["Bo", "y"]])
+    table, path = read_table(tmp_path / "t.csv", {"header": True}), tmp_path / "edited.csv"
+    origin = Origin.of(table, [0], {(0, "n"): suggested}, version="t")
+    origin_path(path).write_bytes(msgspec.json.encode(origin))
+    lines = {
+        "findings": [["row", "column", "value", "suggestion"], [1, "n", shown, typed]],
+        "questions": [["row", "column", "value", "wrong", "right"], [1, "n", shown, "yes", typed]],
+        "rows": [["row", "n"], [1, typed]],
+    }
+    write(path, lines[kind])
+
+    def corrections(**options):
+        if kind == "findings":
+            return [each.suggestion for each in read_findings(path, table, **options)]
+        return list(filter(None, read_labels(path, table, **options).right))
+
+    said = []
+    assert corrections(warn=said.append) == []
+    assert "--reformat" in said[0]
+    assert corrections(reformat=True) == [typed]
