@@ -48,6 +48,8 @@ def diff(before: Data, after: Data, *, key: str | Iterable[str] | None = None, e
     if old.unit != new.unit:
         raise ContentError(f"{before.name} has {old.unit} and {after.name} has {new.unit}, which cannot be compared")
     common = _intersection(new.schema.names, old.schema.names)
+    if old.has_class_directories and new.has_class_directories:
+        common.remove("label")  # a new class renumbers the later ones; label_name shows a change of class
     given = [key] if isinstance(key, str) else list(key or ())
     old.require(given)
     new.require(given)

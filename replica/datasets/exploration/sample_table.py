@@ -58,6 +58,11 @@ class SampleTable:
         """True if some columns can be read without decoding the others."""
         return self.unit == "files" or self.data._base._table_manifest.format == "parquet"
 
+    @property
+    def has_class_directories(self) -> bool:
+        """True if ``label`` is the position of ``label_name`` among the names of the class directories."""
+        return {"label", "label_name"} <= set(self.schema.names) and bool(self.data.classes)
+
     def label(self, given: str | None = None) -> str:
         """Return the column of the classes; empty if there is none. Raises `ContentError`."""
         if given:

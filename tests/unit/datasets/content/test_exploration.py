@@ -12,6 +12,7 @@ import pytest
 from replica.datasets.content import ContentError, WrongKey
 from replica.datasets.exploration import Overlap, Profile, SampleChange, diff, lineage, profile, profiling, record
 from replica.datasets.exploration.workspace import Workspace
+from replica.metadata.errors import Referenced
 
 
 @pytest.fixture
@@ -194,3 +195,24 @@ def test_a_profile_names_the_zone_of_times_and_shows_periods_as_text(version):
     ).columns
     assert time.minimum == time.maximum == time.frequent[0][0] == "2019-12-31 15:00:00+00:00"
     assert (month.minimum, month.maximum, month.mean) == ("2020-01", "2020-02", None)
+
+
+def test_a_new_class_changes_no_other_file(md, tmp_path):
+    def publish_with(*names):
+        for name in names:
+            (tmp_path / "pets" / name).parent.mkdir(parents=True, exist_ok=True)
+            (tmp_path / "pets" / name).write_text(name)
+        return md.open(md.publish(md.draft("dataset", "pets", data=tmp_path / "pets", copy=True)))
+
+    changes = diff(publish_with("cat/1.png", "dog/2.png"), publish_with("ant/3.png"))
+    assert (changes.added, changes.changed, changes.unchanged) == (1, 0, 2)
+
+
+def test_the_refusal_to_purge_names_a_saved_profile_which_can_be_purged_first(md):
+    version = md.publish(md.draft("dataset", "pets", data={"id": [1]}))
+    saved = record(md, profile(md.open(version)))
+    md.archive(version)
+    with pytest.raises(Referenced, match="pets-profile@"):
+        md.purge(version)
+    md.purge(md.archive(saved))
+    assert md.purge(version).state == "PURGED"
