@@ -2,8 +2,10 @@
 
 import base64
 import gzip
+import struct
 import sys
 
+import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
@@ -119,6 +121,20 @@ def write_shared_views(path):
     feather.write_feather(pa.table({"t": views, "c": category}), path, compression="uncompressed")
 
 
+def write_shared_buffers(path, new_writer):
+    """Thirty columns point at the compressed buffer of the first."""
+    values = np.zeros(8000, np.int64)
+    table = pa.table({f"c{n}": values for n in range(30)})
+    with new_writer(path, table.schema, options=pa.ipc.IpcWriteOptions(compression="zstd")) as writer:
+        writer.write_table(table)
+    frame = struct.pack("<q", values.nbytes) + pa.compress(values.tobytes(), "zstd", asbytes=True)
+    content, stride = path.read_bytes(), -(-len(frame) // 8) * 8
+    for n in range(1, 30):
+        content = content.replace(struct.pack("<qq", n * stride, len(frame)), struct.pack("<qq", 0, len(frame)))
+    head, _, tail = content.partition(frame)
+    path.write_bytes(head + frame + tail.replace(frame, bytes(len(frame))))
+
+
 REPEATED = pa.table({"t": ["x" * 10_000] * 200})
 EXPANDING = {
     "dictionary.parquet": lambda path: pq.write_table(REPEATED, path),
@@ -150,6 +166,13 @@ async def test_a_small_file_is_not_decoded_without_limit(console, tmp_path, monk
         assert "when decoded" in await page(console, version, **parameters)
     monkeypatch.setattr("replica.console.tables.data_previews.TABLE_BYTES_MAX", 100_000)
     assert "when decoded" in await page(console, version)
+
+
+@pytest.mark.parametrize("new_writer", [pa.ipc.new_file, pa.ipc.new_stream])
+async def test_columns_that_share_a_buffer_are_not_decoded(console, tmp_path, new_writer):
+    write_shared_buffers(tmp_path / "t.arrow", new_writer)
+    version = await publish(console, data=tmp_path / "t.arrow", copy=True)
+    assert "when decoded" in await page(console, version, profile=1)
 
 
 async def test_annotations_are_not_decoded_without_limit(console, monkeypatch):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import sys
 from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import IO, Any, Final
@@ -12,6 +13,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
+from replica.datasets.content.connectors.arrow_messages import has_shared_buffers
 from replica.datasets.content.connectors.parquet_pages import page_sizes
 from replica.datasets.content.tables.formats import Meter
 
@@ -25,7 +27,12 @@ _FRAME: Final = re.compile(rb"\0\0(?:\x28\xb5\x2f\xfd|\x04\x22\x4d\x18|[\x50-\x5
 
 
 def decompressed_size(content: bytes) -> int:
-    """Return the size of the compressed buffers in a part of an Arrow file, once they are decompressed."""
+    """Return the size of the compressed buffers in a part of an Arrow file, once they are decompressed.
+
+    Buffers that share their bytes exceed every limit: no writer produces them, and each would be decoded separately.
+    """
+    if has_shared_buffers(content):
+        return sys.maxsize
     starts = (each.start() for each in _FRAME.finditer(content, 6))
     return sum(int.from_bytes(content[start - 6 : start], "little") for start in starts)
 
