@@ -17,6 +17,11 @@ if TYPE_CHECKING:
 
 SHOWN_MAX: Final = 20
 
+SCOPE: Final = (
+    "Note: a run is found only if it recorded its data with log_input. With MLflow's client, the data set must be "
+    "named NAME@VERSION."
+)
+
 
 @click.command()
 @click.argument("version", metavar="NAME@VERSION")
@@ -41,6 +46,7 @@ def impact(*, version: str, as_json: bool, **connection: Any) -> None:
     if len(found.unfollowed) > SHOWN_MAX:
         lines.append(f"  and for {len(found.unfollowed) - SHOWN_MAX} more reasons, which --json lists")
     click.echo("\n".join(lines))
+    click.echo(SCOPE, err=True)
     if not found.complete:
         click.echo("Warning: the lineage is too large to follow to its end, so there may be more", err=True)
 

@@ -441,7 +441,11 @@ class Data:
         return pa.Table.from_batches(list(self.batches(schema.names, filters, rows=ROWS_ALL)), schema)
 
     def to_pandas(self, columns: Iterable[str] | None = None, filters: Any = None) -> Any:
-        """Return the rows as a pandas DataFrame; see `batches` for the arguments."""
+        """Return the rows as a pandas DataFrame; see `batches` for the arguments.
+
+        Columns have pandas' default types, so integers with nulls become floats, unless that would round them. For
+        nullable types, call ``to_arrow().to_pandas(types_mapper=pandas.ArrowDtype)``.
+        """
         table = self.to_arrow(columns, filters)
         from replica.datasets.content.tables.frames import to_pandas
 

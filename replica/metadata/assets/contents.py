@@ -9,6 +9,7 @@ import uuid
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import AbstractContextManager
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from replica.client import SynodError
@@ -27,6 +28,7 @@ from replica.metadata.storage.artifact_root import RootAccess
 from replica.metadata.storage.database import Database
 from replica.metadata.storage.file_paths import upload_directory
 from replica.metadata.storage.keys import EdgeCode
+from replica.system.platforms import home
 
 if TYPE_CHECKING:
     from replica.datasets.content import Cache, Data, ReadOptions
@@ -219,4 +221,12 @@ class ContentStore:
                 self._writer.add_root(record.root)
                 return RootAccess(record.root, (await locator.locate(None, storage_options, write=True)).options)
             locator.warn_if_private(default_location(), LOCATION_VARIABLE)
+            _warn_if_outside_home(default_location(), LOCATION_VARIABLE)
         return RootAccess(default_location(), storage_options)
+
+
+def _warn_if_outside_home(location: str, variable: str) -> None:
+    """Warn if the user has moved ``SYNOD_HOME``, and the data still go to the home directory."""
+    is_moved = home() != Path("~/.local/share/synod").expanduser()
+    if is_moved and not os.environ.get("XDG_DATA_HOME"):
+        _log.warning("the data go to %s, which SYNOD_HOME does not move. Set %s to choose a place", location, variable)
