@@ -147,6 +147,8 @@ def simulate(
     elif plan_file is not None:
         plan = _read_plan(plan_file)
         _check_arguments_against_plan(settings, replay, plan, plan_file)
+        if plan.replicas and not _is_given("replicas"):
+            settings = msgspec.structs.replace(settings, replicas=plan.replicas)
     if plan is not None:
         seed = plan.seed
     _replay(settings, seed, plan, trace=trace, history_file=history_file, html_file=html_file, as_json=as_json)
@@ -349,27 +351,24 @@ def _read_plan(path: Path) -> Plan:
 
 
 def _check_arguments_against_plan(settings: RunSettings, seed: int | None, plan: Plan, path: Path) -> None:
-    """Raise `click.UsageError` for a seed or an option that contradicts the plan, and warn of unused arguments.
-
-    An option cannot replace the plan's, because the plan's durations and clock rates were drawn to fit its options.
-    """
-    from replica.consensus.interface import parse_options
-
+    """Raise `click.UsageError` for a seed or an option that contradicts the plan, and warn of unused arguments."""
     if seed is not None and seed != plan.seed:
         raise click.UsageError(
             f"--replay {seed} differs from the plan in {path}, which has seed {plan.seed}. "
             "Omit --replay to run the plan, or add --shrink to overwrite it"
         )
-    spec = settings.spec()
-    for name, value in settings.options.items():
-        if parse_options(spec, {**plan.options, name: value}) != parse_options(spec, plan.options):
-            raise click.UsageError(
-                f'--option {name} differs from the plan, which fixes all options. Set it under "options" in {path}'
-            )
+    if names := plan.contradicted_by(settings.spec(), settings.options):
+        raise click.UsageError(
+            f'--option {names[0]} differs from the plan, which fixes all options. Set it under "options" in {path}'
+        )
     # A plan does not record the arguments that it was drawn from, so these two cannot be compared with it.
     for name in ("faults", "operations"):
-        if click.get_current_context().get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE:
+        if _is_given(name):
             click.echo(f"warning: --{name} has no effect, because the plan fixes the {name}", err=True)
+
+
+def _is_given(option: str) -> bool:
+    return click.get_current_context().get_parameter_source(option) is click.core.ParameterSource.COMMANDLINE
 
 
 def _shrink(settings: RunSettings, seed: int, path: Path | None) -> Plan:
@@ -436,6 +435,9 @@ def _replay(
         for line in failure.trace if trace else ():
             click.echo(line)
         click.echo(printable_message(str(failure)), err=True)
+        if as_json:
+            failures = [{"seed": seed, "check": failure.check, "text": str(failure)}]
+            click.echo(json.dumps({"seed": seed, "failures": failures}))
         _write_diagram(settings, seed, timeline, html_file)
         sys.exit(1)
     _write_diagram(settings, seed, timeline, html_file)

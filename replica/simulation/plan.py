@@ -48,7 +48,7 @@ BACKGROUND_SHARE: Final = 0.15
 
 
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
-    """Everything that determines a run, apart from the protocol and the number of replicas."""
+    """Everything that determines a run, apart from the protocol."""
 
     seed: int
     unit_s: float
@@ -82,6 +82,13 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     """Whether a healthy quorum must make progress while the others stay sick (`replica.simulation.lasting_faults`)."""
     regions: tuple[str, ...] = ()
     """Assigned to members by id, cyclically. They do not affect the links."""
+    replicas: int = 0
+    """The number of replicas for which it was drawn; 0 in the plans of 0.6.0 and earlier."""
+
+    def contradicted_by(self, spec: ProtocolSpec, options: Options) -> list[str]:
+        """Return the options that differ from the plan's. They cannot replace those, which its timing was drawn for."""
+        own = parse_options(spec, self.options) if options else None
+        return [name for name, value in options.items() if parse_options(spec, {**self.options, name: value}) != own]
 
 
 class FaultProfile(msgspec.Struct, frozen=True, kw_only=True):
@@ -230,6 +237,7 @@ def draw_plan(
         protocols=draw.choice(((), VARIANTS.get(spec.name, ()))),
         endurance=draw.choice(SURVIVABLE_PARTITIONS) if faults.endurance and draw.random() < 0.3 else "",
         lasting_faults=faults.endurance and faults.disks,
+        replicas=replicas,
     )
     plan = _with_extra_faults(plan, spec, faults, fixed)
     own = random.Random(f"{seed}/level")

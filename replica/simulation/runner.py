@@ -8,6 +8,7 @@ may then require progress under a lasting partition, and while only a quorum is 
 
 from __future__ import annotations
 
+import logging
 import random
 from collections.abc import Mapping, Sequence
 from functools import cached_property
@@ -15,7 +16,7 @@ from typing import Final
 
 import msgspec
 
-from replica.consensus.interface import Options, ProtocolSpec
+from replica.consensus.interface import ConfigurationError, Options, ProtocolSpec
 from replica.kv import operations as kv
 from replica.simulation._compat import COUNTER_ALIASES, ROLLBACK_CHECK
 from replica.simulation.cluster import Cluster
@@ -35,6 +36,8 @@ from replica.simulation.violation import Violation
 from replica.simulation.workload.client import TIMEOUT_FACTOR_PARTITIONED
 from replica.simulation.workload.history import FAIL, OK, UNKNOWN
 from replica.verification.history import Recorder
+
+logger = logging.getLogger(__name__)
 
 LIVENESS_UNITS: Final = 20.0
 """Election timeouts within which a healed cluster must complete all outstanding work."""
@@ -389,7 +392,7 @@ def run(
         options: Protocol options that override the randomly drawn ones.
         operations: The total that the clients issue during the fault phase.
         controls: Guarantees of the environment to switch off.
-        plan: Run this plan instead of the one that the seed generates.
+        plan: Run this plan instead of the one that the seed generates. It fixes the faults, operations and options.
         readable: Keep a readable trace in `Report.trace`.
         recorder: Receives the clients' history and is closed, even if the run fails.
         named: The `synod simulate` arguments that select the protocol and the checker; inferred by default.
@@ -397,10 +400,13 @@ def run(
 
     Raises:
         SimulationFailure: A check failed. The message names the check and the seed, and how to replay it.
+        ConfigurationError: One of the ``options`` differs from those of ``plan``.
     """
     given = plan is not None
     if plan is None:
         plan = plan_of(seed, spec, replicas, profile, options=options, operations=operations)
+    else:
+        _check_against_plan(plan, spec, replicas, options or {})
     readable = readable or timeline is not None
     simulation = Simulation(plan, spec, replicas, controls=controls, readable=readable, witness=witness)
     simulation.world.trace.timeline = timeline
@@ -430,3 +436,12 @@ def run(
     finally:
         if recorder is not None:
             simulation.oracle.record(recorder, simulation.history, simulation.faults.injected)
+
+
+def _check_against_plan(plan: Plan, spec: ProtocolSpec, replicas: int, options: Options) -> None:
+    if names := plan.contradicted_by(spec, options):
+        raise ConfigurationError(
+            f"the option {names[0]} differs from the plan, which fixes all options. Nothing was run: pass it to plan_of"
+        )
+    if plan.replicas not in {0, replicas}:
+        logger.warning("the plan was drawn for replicas=%d, but runs with replicas=%d", plan.replicas, replicas)

@@ -11,6 +11,7 @@ from click.testing import CliRunner
 from replica.cli import main
 from replica.cli.simulate import FAULT_PROFILES
 from replica.consensus.epaxos.planted import planted
+from replica.consensus.interface import ConfigurationError
 from replica.consensus.registry import BUILT_IN, find_protocol
 from replica.simulation import Controls, SimulationFailure, plan_of, run
 from replica.simulation.invariants.registry import default_checker_name
@@ -249,3 +250,34 @@ def test_clock_jumps_are_not_expected_once_an_option_turns_leases_on(synod, monk
     done = synod("--protocol", "craq", "--option", "view_lease_s=1", "--seeds", "0:1", "--operations", "30")
     assert "never covered" in done.output
     assert "clock jump" not in done.output
+
+
+def test_options_that_contradict_a_plan_are_refused_in_python_too():
+    spec = find_protocol("multipaxos")
+    plan = plan_of(3, spec, 1, "none", operations=5, options={"batch_max": 5})
+    run(3, spec, 1, plan=plan, options={"batch_max": 5})
+    with pytest.raises(ConfigurationError, match="batch_max differs from the plan"):
+        run(3, spec, 1, plan=plan, options={"batch_max": 7})
+
+
+def test_a_plan_runs_with_the_replicas_for_which_it_was_drawn(synod, tmp_path, caplog):
+    spec, path = find_protocol("multipaxos"), tmp_path / "plan.json"
+    plan = plan_of(3, spec, 1, "none", operations=5)
+    path.write_bytes(msgspec.json.encode(plan))
+    arguments = ("--protocol", "multipaxos", "--plan", str(path), "--json")
+    assert json.loads(synod(*arguments).stdout)["digest"] == run(3, spec, 1, plan=plan).digest
+    assert not caplog.text
+    of_three = run(3, spec, plan=plan).digest
+    assert "drawn for replicas=1, but runs with replicas=3" in caplog.text
+    assert json.loads(synod(*arguments, "--replicas", "3").stdout)["digest"] == of_three
+    earlier = {name: value for name, value in json.loads(path.read_text()).items() if name != "replicas"}
+    path.write_text(json.dumps(earlier))
+    assert json.loads(synod(*arguments).stdout)["digest"] == of_three
+
+
+def test_a_failing_replay_prints_json(synod, monkeypatch):
+    monkeypatch.setattr("replica.simulation.runner.Simulation.run", lambda _: 1 / 0)
+    result = synod("--protocol", "multipaxos", "--replay", "4", "--json")
+    (failure,) = json.loads(result.stdout)["failures"]
+    assert (result.exit_code, failure["seed"], failure["check"]) == (1, 4, "invariants of the protocol")
+    assert "ZeroDivisionError" in failure["text"]
