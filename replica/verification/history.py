@@ -29,6 +29,7 @@ appends an event in a fraction of a microsecond and encodes events in batches. `
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from hashlib import blake2b
 from operator import itemgetter
@@ -451,6 +452,10 @@ def read_history(path: str | PathLike[str]) -> History:
     return parse_history(Path(path).read_bytes())
 
 
+_EDN: Final = re.compile(rb"(?:[\s\[(]|;[^\n]*\n|#[\w./-]+)*+\{\s*:")
+"""A map whose first key is a keyword, after any brackets, comments and tags."""
+
+
 def parse_history(data: bytes) -> History:
     """Parse a history from bytes. Raises `HistoryError`."""
     if has_bom(data) or (b"\r" in data and b"\n" not in data):
@@ -458,6 +463,10 @@ def parse_history(data: bytes) -> History:
             data = decode_text(data, "the history").encode()
         except TextFileError as error:
             raise HistoryError(1, str(error)) from None
+    if _EDN.match(data):
+        raise HistoryError(
+            1, "this looks like Jepsen's EDN, which Synod writes but cannot read: convert it to Synod's JSON Lines"
+        )
     lines = data.split(b"\n")
     # A final line feed leaves an empty piece, and editors may add blank lines.
     whole = not lines[-1].strip()

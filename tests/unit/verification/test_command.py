@@ -112,3 +112,9 @@ def test_revisions_guide_the_search_among_keys_that_transactions_connect(tmp_pat
     path = str(tmp_path / "history.jsonl")
     CliRunner().invoke(main, ["simulate", "--protocol", "epaxos", "--replay", "1", "--history", path])
     assert CliRunner().invoke(main, ["check", path, "--budget", "3000"]).exit_code == 0
+
+
+@pytest.mark.parametrize("start", ["", "[", "; a comment\n(", "#jepsen.history.Op"])
+def test_a_history_in_edn_is_refused_as_such(run, start):
+    result = run(content=start.encode() + b"{:process 0, :type :invoke, :f :read, :value nil}")
+    assert (result.exit_code, "Jepsen's EDN" in result.output) == (2, True)
