@@ -93,6 +93,8 @@ class Manifest(msgspec.Struct, kw_only=True):
     notes: list[str] = []
     """Remarks for the report: run order, cross-checks and limits."""
     ceilings: list[Ceiling] = []
+    modules: dict[str, dict[str, str]] = {}
+    """For the inputs ``imports`` and ``synod``, the digest of each module. It serves only to name what has changed."""
 
 
 class Ceiling(msgspec.Struct, frozen=True, kw_only=True):

@@ -8,13 +8,15 @@ from typing import Final
 from bench.results import RunResult, Scalar
 from bench.results.inputs import CODE_INPUTS, digest, ran_on, topology_digest
 from bench.runs.planning import Plan
-from bench.runs.source_digests import plugin_digests, synod_digest
+from bench.runs.source_digests import imported_modules, plugin_digests, synod_digest, synod_modules
 from bench.suites.faults import parse_faults
 from bench.targets import find_target
 from bench.targets.synod import SynodTarget
 from bench.workloads.config import workload_fields
 from deploy.configuration.hosts import load_hosts
 from deploy.emulation.topology import load_topology
+
+MODULES_SHOWN: Final = 5
 
 _CODE_NAMES: Final = {"imports": "a module that the plugin imports", "synod": "Synod's own code"}
 
@@ -71,3 +73,27 @@ def changed_inputs(run: RunResult, plan: Plan, digests: Mapping[str, str]) -> li
 def describe_inputs(names: Iterable[str]) -> str:
     """Name inputs in a message, such as "the topology and Synod's own code"."""
     return " and ".join(_CODE_NAMES.get(name, f"the {name}") for name in names)
+
+
+def module_digests(plans: Iterable[Plan]) -> dict[str, dict[str, str]]:
+    """Return `Manifest.modules`."""
+    plugins = {
+        (plan.entry.target, plan.entry.protocol, *(fault.protocol for fault in parse_faults(plan.experiment.faults)))
+        for plan in plans
+    }
+    imports: dict[str, str] = {}
+    for target, *protocols in sorted(plugins):
+        imports |= imported_modules(target, protocols)
+    return {"imports": imports, "synod": synod_modules()}
+
+
+def describe_changed_modules(inputs: Iterable[str], stored: Mapping[str, dict[str, str]], plans: Iterable[Plan]) -> str:
+    """Name the modules behind some changed inputs, as " (changed: helper.py)"; "" if they are not known."""
+    kinds = [name for name in inputs if name in stored]
+    now = module_digests(plans) if kinds else {}
+    names = [
+        name for kind in kinds for name in stored[kind] | now[kind] if stored[kind].get(name) != now[kind].get(name)
+    ]
+    if len(names) > MODULES_SHOWN:
+        names[MODULES_SHOWN:] = [f"and {len(names) - MODULES_SHOWN} more"]
+    return f" (changed: {', '.join(names)})" if names else ""

@@ -33,7 +33,14 @@ from bench.results import (
 from bench.results.inputs import CODE_INPUTS
 from bench.runs import hosts
 from bench.runs.ceilings import CEILING_S, ceiling_of, measure_ceiling, missing_ceilings, record_null_baseline
-from bench.runs.inputs import changed_inputs, describe_inputs, input_digests, input_digests_by_run
+from bench.runs.inputs import (
+    changed_inputs,
+    describe_changed_modules,
+    describe_inputs,
+    input_digests,
+    input_digests_by_run,
+    module_digests,
+)
 from bench.runs.planning import Plan, SuitePlan, plan_suite
 from bench.runs.progress import ProgressListener
 from bench.runs.single_run import measure
@@ -204,13 +211,19 @@ class _SuiteRunner:
         if (self._directory / results.MANIFEST).exists():
             manifest = results.read_manifest(self._directory)
             differences = list(_differences(_comparable(manifest.suite), _comparable(configuration), "suite"))
+            if differences and all(".repetitions was " in each for each in differences):
+                raise SuiteError(
+                    f"the number of repetitions cannot be changed in {self._directory} ({differences[0]}). "
+                    "Nothing was run: use another directory, or the same number to resume"
+                )
             if differences:
                 raise SuiteError(
                     f"{self._directory} holds the results of another suite or of other targets "
                     f"({'; '.join(differences[:DIFFERENCES_SHOWN])}): "
                     "use another directory, or the same suite and options to resume"
                 )
-            self._require_same_inputs()
+            self._require_same_inputs(manifest)
+            manifest.modules = module_digests(self._plans)
             manifest.planned, manifest.skipped = announced, planned.skipped
             return manifest
         return Manifest(
@@ -225,17 +238,19 @@ class _SuiteRunner:
             planned=announced,
             skipped=planned.skipped,
             notes=[INTERLEAVED if self._suite.turns == "points" else ONE_BY_ONE],
+            modules=module_digests(self._plans),
         )
 
-    def _require_same_inputs(self) -> None:
+    def _require_same_inputs(self, manifest: Manifest) -> None:
         plans = {plan.id: plan for plan in self._plans}
         for run in results.read_results(self._directory).runs:
             if run.failure is not None or run.id not in plans:
                 continue
             changed = changed_inputs(run, plans[run.id], self._inputs[run.id])
             if changed:
+                modules = describe_changed_modules(changed, manifest.modules, self._plans)
                 raise SuiteError(
-                    f"{describe_inputs(changed)} changed since {run.id} was stored in {self._directory}. "
+                    f"{describe_inputs(changed)} changed since {run.id} was stored in {self._directory}{modules}. "
                     "Nothing was run: use another directory, or undo the change to resume"
                 )
 
@@ -249,7 +264,8 @@ class _SuiteRunner:
         if find_target(plan.entry.target).simulated:  # it runs the code that this process has loaded already
             changed = [name for name in changed if name not in CODE_INPUTS]
         if changed:
-            raise SuiteInterrupted(f"{describe_inputs(changed)} changed during the suite; undo that change")
+            modules = describe_changed_modules(changed, self._manifest.modules, self._plans)
+            raise SuiteInterrupted(f"{describe_inputs(changed)} changed during the suite{modules}; undo that change")
 
     async def run(self, notes: list[str]) -> Manifest:
         self._manifest.notes += [note for note in notes if note not in self._manifest.notes]

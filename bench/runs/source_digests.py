@@ -34,22 +34,43 @@ _METADATA: Final = ("replica/metadata", "replica/console")
 
 def synod_digest(*, simulated: bool, gateway: bool, metadata: bool) -> str:
     """Return the digest of Synod's code for one kind of run."""
+    return _digest_files(_synod_directories(simulated=simulated, gateway=gateway, metadata=metadata))
+
+
+def synod_modules() -> dict[str, str]:
+    """Return the digest of each file that `synod_digest` may cover, by its path."""
+    real = _synod_directories(simulated=False, gateway=True, metadata=True)
+    directories = {*real, *(_ROOT / directory for directory in _SIMULATED)}
+    files = sorted(file for directory in directories for file in python_files(directory) if file.is_file())
+    return {file.relative_to(_ROOT).as_posix(): _digest_files([file]) for file in files}
+
+
+def _synod_directories(*, simulated: bool, gateway: bool, metadata: bool) -> list[Path]:
     directories = [*_EVERY_RUN, *(_SIMULATED if simulated else _REAL)]
     if gateway:
         directories += _GATEWAY
     if metadata:
         directories += _METADATA
-    return _digest_files(_ROOT / directory for directory in directories)
+    return [_ROOT / directory for directory in directories]
 
 
 def plugin_digests(target: str, protocols: Iterable[str]) -> dict[str, str]:
     """Return ``plugin`` and ``imports``; nothing if the target and all protocols are built in."""
-    plugins = [_source_files(target, TARGETS_GROUP)]
-    plugins += [_source_files(name, registry.GROUP) for name in protocols if name not in registry.BUILT_IN]
-    sources = [file for files in plugins for file in files]
+    sources = _plugin_files(target, protocols)
     if not sources:
         return {}
     return {"plugin": digest([file.read_bytes() for file in sources]), "imports": _digest_files(_imports_of(sources))}
+
+
+def imported_modules(target: str, protocols: Iterable[str]) -> dict[str, str]:
+    """Return the digest of each module or package that ``imports`` covers, by the name of its file or directory."""
+    return {location.name: _digest_files([location]) for location in _imports_of(_plugin_files(target, protocols))}
+
+
+def _plugin_files(target: str, protocols: Iterable[str]) -> list[Path]:
+    plugins = [_source_files(target, TARGETS_GROUP)]
+    plugins += [_source_files(name, registry.GROUP) for name in protocols if name not in registry.BUILT_IN]
+    return [file for files in plugins for file in files]
 
 
 def _source_files(name: str, group: str) -> list[Path]:

@@ -72,7 +72,9 @@ def test_an_edited_helper_of_a_plug_in_is_noticed(tmp_path, monkeypatch, directo
     Path("unrelated.py").write_text("1")
     assert invoke(RUN + "out").exit_code == 0
     Path(f"{directory}/{name}_base.py").write_text(FILES["mine.py"] + "# edited")
-    assert "Error: a module that the plugin imports changed since" in invoke(RUN + "out").output
+    refusal = invoke(RUN + "out").output
+    assert "Error: a module that the plugin imports changed since" in refusal
+    assert f"(changed: {name}_base.py)" in refusal
 
 
 def test_an_edited_built_in_protocol_is_noticed_if_the_stored_run_has_that_digest(stored, monkeypatch, tmp_path):
@@ -84,7 +86,9 @@ def test_an_edited_built_in_protocol_is_noticed_if_the_stored_run_has_that_diges
     Path("bench/report/plots.py").write_text("22")
     assert invoke(RUN + "copy").exit_code == 0
     Path("replica/consensus/raft/protocol.py").write_text("22")
-    assert "Error: Synod's own code changed since" in invoke(RUN + "copy").output
+    refusal = invoke(RUN + "copy").output
+    assert "Error: Synod's own code changed since" in refusal
+    assert "(changed: replica/consensus/raft/protocol.py)" in refusal
 
     del stored.inputs["synod"], stored.inputs["imports"]  # as release 0.6.0 stored it
     assert stored.inputs["plugin"] == digest([FILES["mine.py"].encode()])
@@ -103,6 +107,7 @@ def test_the_digest_of_real_replicas_covers_the_wire_format(monkeypatch, tmp_pat
 @pytest.mark.usefixtures("stored")
 def test_a_refusal_to_resume_names_the_option_that_differs():
     assert "load.seconds was 1.0, not 2.0" in invoke(RUN + "out --seconds 2").output
+    assert "the number of repetitions cannot be changed" in invoke(RUN + "out --repetitions 2").output
 
 
 def test_a_change_is_noticed_for_runs_without_digests(stored):
