@@ -103,7 +103,7 @@ def add_legend(fig: Any, view: ExperimentView, palette: Palette, extra: Sequence
             Line2D([], [], color=INK, marker="o", markerfacecolor="white", linestyle="none", label="simulated")
         )
     if any(point.harness_limited for point in points):
-        handles.append(Line2D([], [], color=INK, marker="x", linestyle="none", label="client-bound"))
+        handles.append(Line2D([], [], color=INK, marker="x", linestyle="none", label="limited by the load generator"))
     if any(point.mark not in {"checked", "not applicable"} for point in points):
         handles.append(
             Line2D([], [], markeredgecolor=FAULT, marker="o", markersize=10, markerfacecolor="none",

@@ -45,7 +45,7 @@ def report_title(manifest: Manifest, views: Sequence[ExperimentView]) -> str:
     if len(labels) > TITLE_TARGETS_MAX:
         labels[TITLE_TARGETS_MAX - 1 :] = [f"{len(labels) - TITLE_TARGETS_MAX + 1} others"]
     subject = views[0].title if len(views) == 1 else f"the suite {manifest.name}"
-    return f"{' vs '.join(labels)}{', in virtual time' if is_virtual else ''}: {subject}"
+    return f"{' vs '.join(labels)}{', simulated' if is_virtual else ''}: {subject}"
 
 
 def describe_noise(views: Sequence[ExperimentView]) -> str:
@@ -102,7 +102,8 @@ def _scope(view: ExperimentView, value: Scalar) -> str:
         return f"at {view.axis_title} = {value}, "
     if view.axis.endswith("rate"):
         return f"at {number(float(value))} operations/s, "
-    return f"with {value} {'user' + 's' * (value != 1) if view.calls else 'in flight'}, "
+    plural = "s" * (value != 1)
+    return f"with {value} user{plural}, " if view.calls else f"with {value} operation{plural} at a time, "
 
 
 def _ends_of_load(view: ExperimentView) -> list[tuple[str, Standings]]:
@@ -194,7 +195,7 @@ class _Wording:
 
     def _described(self, entry: Entry, metric: Metric) -> str:
         """Return a figure with the words that say what it is."""
-        bound = " (client-bound)" if entry.point.harness_limited else ""
+        bound = " (limited by the load generator)" if entry.point.harness_limited else ""
         if metric == THROUGHPUT:
             return f"{number(entry.value)} operations/s{bound}"
         if metric == MEAN_LATENCY:
@@ -204,7 +205,8 @@ class _Wording:
         if not entry.value:
             return f"no operation delayed or failed {_wait_text(entry.point)}"
         if self._is_closed_loop:
-            return f"clients stalled for {percent_text(entry.value)} of the time {_wait_text(entry.point)}"
+            share = percent_text(entry.value)
+            return f"clients waiting on delayed or failed operations {share} of the time {_wait_text(entry.point)}"
         return f"{percent_text(entry.value)} of operations delayed or failed {_wait_text(entry.point)}"
 
     def _figure(self, entry: Entry, metric: Metric) -> str:

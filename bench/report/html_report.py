@@ -199,13 +199,20 @@ def _resources(view: ExperimentView) -> list[dict[str, Any]]:
     return rows
 
 
+_PLAIN_CAVEATS = {
+    "client-bound": "limited by the load generator (client-bound)",
+    "stalled at end of run": "clients still waiting when the run ended",
+}
+"""The first screen spells out what the tables abbreviate."""
+
+
 def _caveats(views: list[ExperimentView]) -> list[str]:
     """Return the caveats of any point. The title says if all are simulated, and a banner if the machine was busy."""
     points = [point for view in views for point in view.points]
     in_title = {"simulated"} if all(point.simulated for point in points) else set()
     # Each point lacks samples of other calls, which its table names.
     flags = (
-        re.sub("^no samples of .*", "some calls or regions lack samples", flag)
+        re.sub("^no samples of .*", "some calls or regions lack samples", _PLAIN_CAVEATS.get(flag, flag))
         for point in points
         for flag in point.flags()
     )

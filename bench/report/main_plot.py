@@ -59,7 +59,7 @@ def _panels(view: ExperimentView, metric: Metric) -> list[_Panel]:
     if metric == LONGEST_WAIT:
         return [waits]
     is_closed = any(map(is_closed_loop, view.points))
-    what = "clients stalled,\n% of the time" if is_closed else "delayed or failed,\n% of operations"
+    what = "clients kept waiting,\n% of the time" if is_closed else "delayed or failed,\n% of operations"
     return [_Panel(f"{what}\n(lower is better)", _groups(view, AFFECTED_SHARE, _shares), percent_text, 100), waits]
 
 

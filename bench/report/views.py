@@ -596,7 +596,7 @@ def _experiment_configs(suite: Mapping[str, object]) -> dict[str, Mapping[str, o
 
 
 _AXES: Final = {
-    "in_flight": "operations in flight",
+    "in_flight": "operations at a time",
     "rate": "offered load, operations/s",
     "replicas": "replicas",
     "percent": "conflicting operations, %",

@@ -134,7 +134,7 @@ def test_a_latency_that_leaves_out_part_of_the_load_does_not_lead(said):
 def test_the_load_generator_decides_no_lead(said):
     runs = rates(a=[100], b=[200])
     runs[1].harness_limited = True
-    assert said(runs) == "b leads with 200 operations/s (client-bound), against 100 for a."
+    assert said(runs) == "b leads with 200 operations/s (limited by the load generator), against 100 for a."
     runs[0].harness_limited = True
     assert said(runs) == "no winner can be named, because the load generator limited b and a."
 
@@ -300,7 +300,7 @@ def test_a_closed_loop_is_ranked_by_time_since_any_outage_delays_one_operation()
 
 def test_a_closed_loop_says_for_how_long_its_clients_were_stalled(said):
     run = run_result("x", "a", faults=KILL, impacts=[impact_of([(1.0, 1.01), (3.0, 7.0)], callers=[1])])
-    assert said([run]) == "a had clients stalled for 40% of the time (longest wait 4.0 s)."
+    assert said([run]) == "a had clients waiting on delayed or failed operations 40% of the time (longest wait 4.0 s)."
 
 
 def test_a_fault_without_effect_says_so(said):
