@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from replica.datasets.content.manifest import MANIFEST
 from replica.datasets.content.storage.listing import check_name
+from replica.datasets.content.storage.sources import default_location
 from replica.metadata.assets.stored_files import StorageOptions, path_in, uri_in
 from replica.metadata.backup.occupancy import Occupancy
 from replica.metadata.backup.repository import CatalogEntry, SavedFile, Snapshot
@@ -49,7 +50,7 @@ from replica.metadata.uploads.locations import Locations, proxied_path, proxied_
 
 
 class Copy(NamedTuple):
-    """A file that the artifact root must have."""
+    """A file that the artifact root or the data directory must have."""
 
     file: SavedFile
     label: str
@@ -76,6 +77,10 @@ class FilePlacement:
         self._snapshot, self._catalog, self._root, self._store = snapshot, catalog, root, store
         self.copies: dict[str, Copy] = {}
         """By path in the root."""
+        self.data_root = default_location()
+        """This user's data directory. It holds the frames and copies of data sets if the store records no root."""
+        self.data_copies: dict[str, Copy] = {}
+        """The files that existing versions have in the data directory, by path there."""
         self.registrations: dict[str, Mapping[str, Any]] = {}
         """The properties of each new URI."""
         self.manifests: set[str] = set()
@@ -109,6 +114,10 @@ class FilePlacement:
             return  # its id names its directory, and changes; its uploads are restored as artifacts
         if here is None:
             path = self._paths[record.id] = await self._free_path(record, uid, entry)
+        elif path := self._path_in_data_root(record, here):
+            for target, file in _targets(path, entry):
+                self.data_copies[target] = Copy(file, label_of(record), may_replace=True)
+            return
         elif not (path := await self._existing_path(record, here)):
             return
         elif record.kind == "execution":
@@ -207,6 +216,15 @@ class FilePlacement:
         directory = re.sub(rf"^{STORES}/[^/]+/", "", group.directory).replace(group.name, name)
         experiment = "" if re.match(r"[0-9]{1,20}/", directory) else "0/"
         return f"{STORES}/{self._store}/{experiment}{directory}"
+
+    def _path_in_data_root(self, record: ObjectRecord, here: AnyObject) -> str | None:
+        """Return the path of a version that Synod has written to the data directory, and not to the root."""
+        if not isinstance(here, Artifact) or here.digest != record.digest or MANIFEST not in record.custom:
+            return None
+        path = None if path_in(self._root, here.uri) else path_in(self.data_root, here.uri)
+        group = parse_path(f"/{path}") if path else None
+        # A file that was published in place is the user's, even in this directory.
+        return path if group is not None and group.kind != "mlflow" else None
 
     async def _existing_path(self, record: ObjectRecord, here: AnyObject) -> str:
         """Return where the files of an object that the store has belong, or an empty string to leave them alone."""

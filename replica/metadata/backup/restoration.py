@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack, ExitStack
 from functools import partial
 from typing import Final
@@ -17,7 +17,7 @@ from replica.datasets.content.storage.listing import check_name
 from replica.datasets.content.storage.sources import Source
 from replica.metadata.assets.stored_files import StorageOptions, map_in_threads, require_inside
 from replica.metadata.backup.hidden_media import HiddenMediaRestorer
-from replica.metadata.backup.placement import FilePlacement
+from replica.metadata.backup.placement import Copy, FilePlacement
 from replica.metadata.backup.repository import BackupError, CatalogEntry, Repository, Snapshot, copy_file, has_content
 from replica.metadata.backup.revival import Reviver
 from replica.metadata.backup.saved_views import restore_views
@@ -66,7 +66,7 @@ class SnapshotRestorer:
 
     def __init__(self, metadata: AsyncMetadata, repository: Repository, root: str, options: StorageOptions) -> None:
         self._metadata, self._repository = metadata, repository
-        self._root, self._top, self._options = root, Source(root, options), options
+        self._root, self._options = root, options
         self._report = RestoreReport()
         self._catalog: dict[str, CatalogEntry] = {}
 
@@ -179,12 +179,19 @@ class SnapshotRestorer:
                 await map_concurrently(place, list(zip(batch, map(objects.get, ids), strict=True)))
 
     async def _copy_files(self, placement: FilePlacement, progress: Progress | None) -> None:
-        report, copies = self._report, placement.copies
-        await asyncio.to_thread(lambda: [require_inside(self._root, self._top.child(path)) for path in copies])
-        meter = ProgressMeter(progress, sum(copy.file.size for copy in copies.values()))
+        report = self._report
 
-        def restore(path: str) -> int | None:
-            (file, label, may_replace), target = copies[path], self._top.child(path)
+        def locate(root: str, by_path: Mapping[str, Copy]) -> list[tuple[Source, Copy]]:
+            top = Source(root, self._options)
+            return [(require_inside(root, top.child(path)), copy) for path, copy in by_path.items()]
+
+        copies = await asyncio.to_thread(locate, self._root, placement.copies)
+        if placement.data_copies:
+            copies += await asyncio.to_thread(locate, placement.data_root, placement.data_copies)
+        meter = ProgressMeter(progress, sum(copy.file.size for _, copy in copies))
+
+        def restore(task: tuple[Source, Copy]) -> int | None:
+            target, (file, label, may_replace) = task
             is_intact = has_content(target, file.size, file.digest)
             copied, blob = None, self._repository.blob(file.digest)
             if not is_intact and is_pinned(target.uri):
@@ -203,7 +210,7 @@ class SnapshotRestorer:
             meter.add(file.size)
             return copied
 
-        sizes = [size for size in await map_in_threads(restore, list(copies)) if size is not None]
+        sizes = [size for size in await map_in_threads(restore, copies) if size is not None]
         report.files, report.copied_files, report.copied_bytes = len(copies), len(sizes), sum(sizes)
 
     async def _register(self, placement: FilePlacement, uris: Sequence[str], txn: TransactionBuilder) -> None:

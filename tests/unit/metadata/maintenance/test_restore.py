@@ -377,3 +377,23 @@ def test_the_commands_plan_and_select(backup, tmp_path):
     )
     assert (plan["dry_run"], plan["added"]["executions"]) == (True, 1)
     assert "do not apply to mlflow" in run("import", "mlflow", tmp_path, "--dry-run").output
+
+
+def test_lost_and_damaged_copies_of_data_sets_come_back_in_the_data_directory(md, tmp_path):
+    (tmp_path / "notes").mkdir()
+    (tmp_path / "notes/a.bin").write_bytes(b"one")
+    (tmp_path / "towns.csv").write_text("id,town\n1,Au\n")
+    md.publish(md.draft("dataset", "notes", data=tmp_path / "notes", copy=True))
+    md.publish(md.draft("dataset", "towns", data=tmp_path / "towns.csv", copy=True))
+    md.backup(tmp_path / "backup")
+    report = md.restore(tmp_path / "backup")
+    assert (report.copied_files, report.imported.conflicts) == (0, [])
+    (lost,), (damaged,) = (tmp_path / "data").rglob("a.bin"), (tmp_path / "data").rglob("*.csv")
+    lost.unlink()
+    damaged.unlink()
+    damaged.write_text("id,town\n1,Ax\n")
+    assert md.restore(tmp_path / "backup", dry_run=True).copied_files == 2
+    assert not lost.exists()
+    report = md.restore(tmp_path / "backup")
+    assert (report.copied_files, report.imported.conflicts) == (2, [])
+    assert (lost.read_bytes(), damaged.read_text()) == (b"one", "id,town\n1,Au\n")
