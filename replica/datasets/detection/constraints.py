@@ -3,13 +3,15 @@
 A constraint is a functional dependency, ``ZipCode -> City, State``, or a denial constraint: predicates joined by ``&``
 that must not all hold of two rows (``t1&t2&EQ(t1.City,t2.City)&IQ(t1.State,t2.State)``) or of one
 (``t1&GT(t1.start,t1.end)``). The predicates are EQ, IQ (not equal), LT, GT, LTE and GTE; an operand is a column of a
-row or a constant in quotes. Numbers are compared as numbers if both operands are numeric.
+row or a constant in quotes. Numbers and dates are compared by value, however the table spells them (`notation`).
 """
 
 from __future__ import annotations
 
+import functools
+import logging
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -17,6 +19,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from replica.datasets.detection.context import Cells
+from replica.datasets.detection.notation import Notation, is_unordered
 from replica.datasets.detection.table import Bits, Floats, Table, TableError, position
 from replica.datasets.detection.values import is_missing
 
@@ -120,6 +123,51 @@ def parse(lines: Iterable[str], names: Sequence[str]) -> tuple[Constraint, ...]:
     return tuple(found)
 
 
+def normalizer(table: Table, predicate: Predicate) -> Callable[[str], str] | None:
+    """Return the function that makes a predicate's operands comparable, or None to compare them as they are.
+
+    Equality is that of the text within one column, and if a column has two spellings of a value, such as the versions
+    3.1 and 3.10.
+    """
+    is_equality = predicate.name in {"EQ", "IQ"}
+    if is_equality and predicate.left.column == predicate.right.column:
+        return None
+    columns = _column_values(table, predicate)
+    notation = Notation.infer((value for values in columns for value in values), table.decimal)
+    if not is_equality:
+        return notation.sort_key
+    is_lossless = all(len(set(map(notation.normalize, values))) == len(values) for values in columns)
+    return notation.normalize if is_lossless else None
+
+
+def warn_of_guesses(table: Table, constraint: Constraint) -> None:
+    """Log a warning if a constraint orders values that are ambiguous, or that are compared as text despite digits."""
+    log = logging.getLogger("synod.datasets")
+    for predicate in (each for each in constraint.predicates if each.name not in {"EQ", "IQ"}):
+        values = [value for each in _column_values(table, predicate) for value in each]
+        notation = Notation.infer(values, table.decimal)
+        values += [each.constant for each in (predicate.left, predicate.right) if each.column < 0]
+        if ambiguous := next(filter(notation.is_ambiguous, values), None):
+            log.warning(
+                "in the constraint %s, %r is ambiguous, and is read as %s. If that is wrong, set the option decimal "
+                "(--decimal), or write dates as YYYY-MM-DD",
+                constraint.text,
+                ambiguous,
+                notation.sort_key(ambiguous),
+            )
+        if unordered := next((value for value in values if is_unordered(notation.sort_key(value))), None):
+            log.warning(
+                "in the constraint %s, %r is compared as text, because it is not a plain number or date. The rows "
+                "that are reported may be wrong",
+                constraint.text,
+                unordered,
+            )
+
+
+def _column_values(table: Table, predicate: Predicate) -> list[tuple[str, ...]]:
+    return [table.columns[each.column].values for each in (predicate.left, predicate.right) if each.column >= 0]
+
+
 def measure(table: Table, constraints: Sequence[Constraint], cells: Cells) -> Floats:
     """Return each cell's maximum and mean violation rate over the constraints on its column."""
     shares = []
@@ -151,7 +199,7 @@ def _violation_rates(table: Table, constraint: Constraint, cells: Cells) -> Floa
                 cell_values(each.column) if each.column >= 0 else np.full(count, each.constant, dtype=object)
                 for each in (predicate.left, predicate.right)
             ]
-            violated &= _compare(predicate.name, *sides)
+            violated &= _compare(table, predicate, *sides)
         return violated.astype(float)
     joins = [each.left.column for each in constraint.predicates if each.joins]
     keys, cell_keys = np.zeros(table.rows, np.int64), np.zeros(count, np.int64)
@@ -186,12 +234,15 @@ def _violation_rates(table: Table, constraint: Constraint, cells: Cells) -> Floa
             else:
                 source = table.columns[each.column]
                 both_sides.append(np.array(source.values, dtype=object)[source.codes[partners]])
-        violated[violated] = _compare(predicate.name, both_sides[0][violated], both_sides[1][violated])
+        violated[violated] = _compare(table, predicate, both_sides[0][violated], both_sides[1][violated])
     share: Floats = violated.sum(axis=1) / np.maximum(valid.sum(axis=1), 1)
     return share
 
 
-def _compare(name: str, left: Objects, right: Objects) -> Bits:
+def _compare(table: Table, predicate: Predicate, left: Objects, right: Objects) -> Bits:
+    name = predicate.name
+    if normalize := normalizer(table, predicate):
+        left, right = map(np.frompyfunc(functools.cache(normalize), 1, 1), (left, right))
     if name == "EQ":
         return np.asarray(left == right, dtype=bool)
     if name == "IQ":
@@ -220,7 +271,10 @@ def _predicate(part: str, names: Sequence[str], text: str) -> Predicate:
         left, right = _OPERAND.fullmatch(inner[:comma].strip()), _OPERAND.fullmatch(inner[comma + 1 :].strip())
         if left and right:
             return Predicate(found[1], _operand(left, names, text), _operand(right, names, text))
-    raise TableError(f"{part!r} does not compare two operands such as t1.City and t2.City, in the constraint: {text}")
+    raise TableError(
+        f'{part!r} does not compare two operands such as t1.City, t2.City or "0" (a constant, in quotes), '
+        f"in the constraint: {text}"
+    )
 
 
 def _operand(found: re.Match[str], names: Sequence[str], text: str) -> Operand:

@@ -10,7 +10,7 @@ import numpy as np
 from threadpoolctl import threadpool_limits
 
 from replica.datasets.detection.consistency import RowCheck, withdraw_conflicts
-from replica.datasets.detection.constraints import parse
+from replica.datasets.detection.constraints import parse, warn_of_guesses
 from replica.datasets.detection.dependencies import Dependency, discover, present_codes
 from replica.datasets.detection.findings import Findings
 from replica.datasets.detection.isolation import isolated_errors
@@ -51,6 +51,8 @@ class Detector:
         report("reading the table", 0, 1)
         self.table = Table.of(table)
         rules = parse(constraints or (), self.table.names)
+        for rule in rules:
+            warn_of_guesses(self.table, rule)
         with threadpool_limits(limits=1, user_api="blas"):  # threads only add contention on small matrices
             profile = Profile(self.table, rules, report)
             report("training", 0, 1)

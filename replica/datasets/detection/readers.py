@@ -10,6 +10,7 @@ import logging
 import unicodedata
 import zipfile
 from collections.abc import Mapping
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -51,9 +52,10 @@ def read_table(path: str | Path | Data, options: ReadOptions | Mapping[str, Any]
         if not (joined := "".join(row)).isascii() or "\r" in joined:
             row[:] = map(_normalized, row)
     try:
-        return Table.from_cells(names, [list(column) for column in zip(*rows, strict=True)])
+        table = Table.from_cells(names, [list(column) for column in zip(*rows, strict=True)])
     except TableError as error:
         raise TableError(f"{path}: {error}") from None
+    return _with_decimal(table, read_options(options), SUFFIXES.get(suffix_of(str(path)), "csv"))
 
 
 def _read_version(data: Data) -> Table:
@@ -61,7 +63,15 @@ def _read_version(data: Data) -> Table:
         raise TableError(f"{data.name}: has {cells} cells, more than {CELLS_MAX}: use a split or a subset")
     rows = data._verbatim().to_arrow()
     columns = [[_normalized(text(cell)) for cell in column.to_pylist()] for column in rows.columns]
-    return Table.from_cells([_normalized(name) for name in rows.column_names], columns)
+    table = Table.from_cells([_normalized(name) for name in rows.column_names], columns)
+    manifest = data._base._table_manifest
+    return table if data._joined_tables else _with_decimal(table, manifest.options, manifest.format)
+
+
+def _with_decimal(table: Table, options: ReadOptions, file_format: str) -> Table:
+    """Record the declared decimal mark. Only the cells of delimited text keep the file's spelling of numbers."""
+    decimal = options.decimal or {".": ",", ",": "."}.get(options.thousands or "", "")
+    return replace(table, decimal=decimal) if file_format == "csv" else table
 
 
 def _normalized(cell: str) -> str:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field, fields
 from typing import Any
 
 import numpy as np
@@ -46,6 +46,8 @@ class Table:
 
     columns: tuple[Column, ...]
     rows: int
+    decimal: str = field(default="", compare=False)
+    """The decimal mark that the read options declare for the cells' text, if any."""
 
     @classmethod
     def of(cls, source: Any) -> Table:
@@ -89,6 +91,16 @@ class Table:
     def value(self, row: int, column: int) -> str:
         """Return the text of a cell."""
         return str(self.columns[column].values[self.columns[column].codes[row]])
+
+
+def _restore(self: Table, state: list[Any]) -> None:
+    """Unpickle a table. Release 0.6.0 and earlier had no `decimal`."""
+    for each, value in zip(fields(self), [*state, ""], strict=False):
+        object.__setattr__(self, each.name, value)
+
+
+# Early releases of Python 3.11 replace a `__setstate__` in the body of a frozen data class with slots.
+Table.__setstate__ = _restore  # type: ignore[attr-defined]
 
 
 def position(name: str, names: Sequence[str]) -> int:

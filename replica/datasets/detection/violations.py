@@ -14,7 +14,7 @@ from typing import Final
 
 import numpy as np
 
-from replica.datasets.detection.constraints import Constraint, Operand, Predicate
+from replica.datasets.detection.constraints import Constraint, Operand, Predicate, normalizer
 from replica.datasets.detection.table import Bits, Floats, Ints, Table
 from replica.datasets.detection.values import is_missing
 
@@ -154,6 +154,8 @@ class _Comparison:
         self._table, self._predicate = table, predicate
         operands = predicate.left, predicate.right
         texts = [table.columns[each.column].values if each.column >= 0 else (each.constant,) for each in operands]
+        if normalize := normalizer(table, predicate):
+            texts = [tuple(map(normalize, each)) for each in texts]
         ranks = {text: rank for rank, text in enumerate(sorted({*texts[0], *texts[1]}))}
         self._ranks = [np.array([ranks[text] for text in each]) for each in texts]
         self._is_present = [_are_present(each) for each in texts]

@@ -4,10 +4,12 @@ import itertools
 import operator
 from random import Random
 
+import numpy as np
 import pytest
 
-from replica.datasets.detection import Table, detect, violations
-from replica.datasets.detection.constraints import parse
+from replica.datasets.detection import Detector, Table, detect, read_table, violations
+from replica.datasets.detection.constraints import measure, parse
+from replica.datasets.detection.context import Cells
 
 CONSTRAINTS = {
     "t1&GT(t1.a,t1.b)": lambda r, s: r is s and r[0] > r[1],
@@ -81,3 +83,60 @@ def test_a_placeholder_among_numbers_or_dates_has_no_order_and_joins_no_row(plac
 def test_a_placeholder_among_words_is_a_value_in_a_dependency():
     rows = [("DE", "Germany", 0), ("NA", "Namibia", 0), ("NA", "Namibia", 0), ("NA", "Nambia", 0)]
     assert find(rows, "a -> b").rows == (3,)
+
+
+@pytest.mark.parametrize(
+    ("cells", "text", "rows"),
+    [
+        (["3,2", "45,5", "9"], "GT(t1.a,'10')", (1,)),
+        (["3,2", "45,5", "9,6"], "GT(t1.a,'9,5')", (1, 2)),
+        (["1.594,22", "991,92", "2.034"], "GT(t1.a,'1000.5')", (0, 2)),
+        (["$1,200.00", "$30.00", "-$400.00"], "GT(t1.a,'100')", (0,)),
+        (["5%", "10%", "7,5 %"], "GT(t1.a,'7')", (1, 2)),
+        (["01.02.2025", "28.01.2024", "02.01.2025"], "GT(t1.a,'2025-01-15')", (0,)),
+        (["1/2/2024", "12/31/2024", "3/4/2024"], "GT(t1.a,'4/1/2024')", (1,)),
+        (["1/2/2024", "31/12/2023", "3/1/2024"], "GT(t1.a,'2024-01-15')", (0,)),
+        (["1/13/2024 9:05 AM", "1/13/2024 1:05 PM"], "GT(t1.a,'2024-01-13 12:00')", (1,)),
+        ([90.0, 9.0, None], "EQ(t1.a,'90')", (0,)),
+        (["0,20", "2,00"], "IQ(t1.a,'0.2')", (1,)),
+        ([True, False], "EQ(t1.a,'true')", (0,)),
+        (["01067", "80331"], "EQ(t1.a,'1067')", ()),
+        (["3.1", "3.10"], "EQ(t1.a,'3.1')", (0,)),
+        (["5", "6"], "EQ(t1.a,'$5')", ()),
+        (["9007199254740993", "9007199254740992"], "EQ(t1.a,'9007199254740992')", (1,)),
+    ],
+)
+def test_numbers_dates_and_truth_values_are_compared_by_value(cells, text, rows):
+    table = Table.of({"a": cells})
+    rules = parse([f"t1&{text}"], table.names)
+    assert tuple(row for each in violations.find_violations(table, rules).values() for row in each.rows) == rows
+    features = measure(table, rules, Cells(0, np.arange(table.rows), table.columns[0].codes))
+    assert tuple(np.flatnonzero(features[:, 0])) == rows
+
+
+@pytest.mark.parametrize(
+    ("cells", "warning"),
+    [
+        (["12 oz", "8 oz"], "'12 oz' is compared as text"),
+        (["1/2/2024", "3/4/2024"], "'1/2/2024' is ambiguous, and is read as 2024-01-02"),
+        (["1,200", "950"], "'1,200' is ambiguous, and is read as 1200"),
+        (["2024-01-02", "NA"], None),
+        (["1.5", "1.200"], None),
+        (["Ann", "Bo"], None),
+    ],
+)
+def test_an_order_that_rests_on_a_guess_is_reported(cells, warning, caplog):
+    Detector({"a": cells}, ["t1&t2&GT(t1.a,t2.a)"])
+    assert [warning in message for message in caplog.messages] == [True] * bool(warning)
+
+
+def test_the_declared_decimal_mark_decides_an_ambiguous_column(tmp_path):
+    (tmp_path / "towns.csv").write_text("town;a\nAu;1.200\nEgg;950\n")
+    table = read_table(tmp_path / "towns.csv", {"thousands": "."})
+    assert [each.rows for each in detect(table, constraints=["t1&GT(t1.a,'1000')"]).violations] == [(0,)]
+
+
+def test_a_table_that_0_6_pickled_has_no_decimal_mark():
+    table, restored = Table.of({"a": ["x"]}), object.__new__(Table)
+    restored.__setstate__([table.columns, table.rows])
+    assert (restored.rows, restored.decimal) == (1, "")

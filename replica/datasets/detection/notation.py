@@ -1,0 +1,95 @@
+"""Normalizes the spelling of numbers and dates, so that constraints compare their values.
+
+The detector keeps cells as text. A spreadsheet writes ``1.594,22`` and ``31.12.2024``, and neither sorts as text. Their
+normal forms are ``1594.22`` and ``2024-12-31``. A value such as ``1,200`` or ``1/2/2024`` has two readings. The other
+values of its column decide between them.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Final
+
+_NUMBERS: Final = {
+    ".": re.compile(r"([+-]?)([1-9]\d{0,2}(?:[,'\s]\d{3})+|\d+)(?:\.(\d+))?"),
+    ",": re.compile(r"([+-]?)([1-9]\d{0,2}(?:[.'\s]\d{3})+|\d+)(?:,(\d+))?"),
+}
+"""By decimal mark: the sign, the whole part and the fraction."""
+_UNIT: Final = re.compile(r"\s?[%$\u20ac\u00a3\u00a5]\s?")
+_DATE: Final = re.compile(r"(?i)(\d\d?)([./-])(\d\d?)\2(\d{4})(?:,? (\d\d?):(\d\d)(:\d\d)?(?:\s?([ap])m)?)?")
+_SORTABLE: Final = re.compile(r"\d{4}[-/]\d\d(?!\d)|\d\d:\d\d(:\d\d)?$")
+"""Dates and times whose order is that of their text."""
+MONTHS: Final = 12
+
+
+@dataclass(frozen=True, slots=True)
+class Notation:
+    """How some columns write numbers and dates. An empty field means that their values do not show it."""
+
+    decimal: str = ""
+    day_first: bool | None = None
+
+    @classmethod
+    def infer(cls, values: Iterable[str], decimal: str = "") -> Notation:
+        """Follow the majority of the values that have only one reading. ``decimal`` is the declared mark, if any."""
+        marks, orders = Counter[str](), Counter[bool]()
+        for value in values:
+            bare = _UNIT.sub("", value.strip())
+            marks.update(mark for mark, pattern in _NUMBERS.items() if pattern.fullmatch(bare))
+            if date := _DATE.fullmatch(value.strip()):
+                orders.update(each for each in (True, False) if int(date[3 if each else 1]) <= MONTHS)
+        if marks["."] != marks[","]:
+            decimal = max(marks, key=marks.__getitem__)
+        return cls(decimal, None if orders[True] == orders[False] else orders[True] > orders[False])
+
+    def normalize(self, value: str) -> str:
+        """Return a number, a date or a truth value in its normal form, and anything else as it is.
+
+        Leading zeros stay, because ``01067`` is another code than ``1067``.
+        """
+        if value.lower() in {"true", "false"}:
+            return value.lower()
+        for mark in (",", ".") if self.decimal == "," else (".", ","):
+            if number := _NUMBERS[mark].fullmatch(value):
+                whole, fraction = re.sub(r"\D", "", number[2]), (number[3] or "").rstrip("0")
+                return f"{number[1]}{whole}.{fraction}".removesuffix(".")
+        date = _DATE.fullmatch(value)
+        return self._iso_date(date) if date else value
+
+    def sort_key(self, value: str) -> str:
+        """Like `normalize`, but also remove the currency or percent sign of a number."""
+        bare = _UNIT.sub("", value.strip())
+        is_number = any(pattern.fullmatch(bare) for pattern in _NUMBERS.values())
+        return self.normalize(bare if is_number or _DATE.fullmatch(bare) else value)
+
+    def is_ambiguous(self, value: str) -> bool:
+        """Return True if the value has two readings, and `sort_key` guesses. A date with points begins with the day."""
+        if date := _DATE.fullmatch(value.strip()):
+            first, second = int(date[1]), int(date[3])
+            return self.day_first is None and date[2] != "." and first != second and max(first, second) <= MONTHS
+        return not self.decimal and Notation(".").sort_key(value) != Notation(",").sort_key(value)
+
+    def _iso_date(self, date: re.Match[str]) -> str:
+        day_first = date[2] == "." if self.day_first is None else self.day_first
+        day, month = (int(date[1]), int(date[3])) if day_first else (int(date[3]), int(date[1]))
+        if month > MONTHS:
+            day, month = month, day
+        text = f"{date[4]}-{month:02}-{day:02}"
+        if date[5] is None:
+            return text
+        hour = int(date[5])
+        if date[8]:
+            hour = hour % 12 + (12 if date[8].lower() == "p" else 0)
+        return f"{text} {hour:02}:{date[6]}{date[7] or ':00'}"
+
+
+def is_unordered(key: str) -> bool:
+    """Return True for a sort key such as ``12 oz`` or ``1-Jan-24``, whose order as text is not that of its value."""
+    try:
+        float(key)
+    except ValueError:
+        return key.lstrip(" +-.($\u20ac\u00a3\u00a5")[:1].isdigit() and not _SORTABLE.match(key)
+    return False
