@@ -217,5 +217,11 @@ def test_an_export_to_json_writes_bytes_in_base64(run, tmp_path):
     assert "wrote 1 row to" in said
 
 
+def test_an_export_to_csv_names_the_unit_of_durations(run, tmp_path):
+    pq.write_table(pa.table({"wait": pa.array([200_000], pa.duration("ms"))}), tmp_path / "t.parquet")
+    run("publish", "t", tmp_path / "t.parquet")
+    assert "durations, which become numbers of ms" in run("read", "t", "--output", tmp_path / "t.csv")
+
+
 def test_a_check_of_a_bare_name_says_how_to_name_a_version(run):
     assert "people@latest" in run("check", "people", status=2)
