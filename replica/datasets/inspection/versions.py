@@ -14,6 +14,10 @@ from replica.datasets.inspection.layers import import_library
 
 def read_records(data: Any, column: str | None, transform: Callable[[Any], Any] | None) -> tuple[Any, dict[str, Any]]:
     """Return the values of a version's records, and its Arrow columns in the same order."""
+    if isinstance(column, list | tuple):
+        raise InspectionError(
+            "column= names one column. For several, use Records(data.to_pandas(columns), artifact=data.artifact)"
+        )
     if data.is_table:
         table = data.to_arrow()
         columns = dict(zip(table.column_names, table.columns, strict=True))

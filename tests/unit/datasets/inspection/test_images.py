@@ -98,3 +98,5 @@ def test_a_directory_of_images_becomes_records_with_their_labels(md, tmp_path):
     records = Records.from_version(data, transform=lambda each: each.resize((5, 5)))
     assert records.values[:, 0, 0].tolist() == [[0, 0, 255], [255, 0, 0]]
     assert records.column("label_name") == ["blue", "red"]
+    with pytest.raises(InspectionError, match="names one column"):
+        Records.from_version(data, ["label", "label_name"])
