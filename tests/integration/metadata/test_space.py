@@ -29,6 +29,17 @@ def fill(count):
         return [store.call(lambda inner, n=n: train(AsyncMetadata(inner), params={"lr": n})) for n in range(count)]
 
 
+def test_a_purge_warns_that_the_history_keeps_the_properties():
+    with synod.connect() as store:
+        md = synod.Metadata(store)
+        md.draft("annotation", "profile", properties={"most frequent": "Ann"})
+        md.draft("annotation", "plain")
+        profile, plain = sorted(md.find("synod.annotation"), key=lambda each: each.id)
+    assert "history keeps its properties" in command("md", "purge", profile.id)
+    assert "Ann" in command("md", "history", profile.id, "--json")
+    assert "history" not in command("md", "purge", plain.id)
+
+
 def test_the_commands_preview_delete_and_collect(root):
     runs = fill(3)
     assert ["total", "6", "33", "B"] in [line.split() for line in command("md", "usage").splitlines()]
