@@ -41,6 +41,7 @@ from bench.suites.config import (
 from bench.suites.faults import FaultError, parse_fault, parse_scalar
 from bench.suites.topologies import on_topology
 from bench.targets import known_targets
+from bench.targets.synod import short_name
 from bench.verdicts.summary import UNCHECKED, WRONG, summarize
 from bench.workloads.config import WorkloadError, available_workloads, load_workload
 from deploy.commands.signals import detach_terminal, stop_signals
@@ -88,7 +89,10 @@ def bench() -> None:
 
 # ---------------------------------------------------------------------------------------------------------- options
 
-_TARGET_HELP = "System under test (see `synod bench list`), or path.py:CLASS; may be repeated."
+_TARGET_HELP = (
+    "System under test (see `synod bench list`), or path.py:CLASS; may be repeated. `simulated` runs the suite's "
+    "protocols in virtual time."
+)
 _PROTOCOL_HELP = (
     "Protocol name or path.py:ATTRIBUTE; may be repeated or comma-separated. A protocol that the suite lists "
     "keeps the suite's options."
@@ -144,9 +148,15 @@ def _select_targets(targets: Sequence[str], protocols: Sequence[str], entries: l
     if not targets and not names:
         return entries
     # Protocols run on the requested kinds of cluster; real clusters by default.
-    hosts = [target for target in targets if target in PROTOCOL_HOSTS] or ["synod"]
+    hosts = [target for target in dict.fromkeys(targets) if target in PROTOCOL_HOSTS] or ["synod"]
     kept = [entry for entry in entries if entry.target in targets and not (entry.target in PROTOCOL_HOSTS and names)]
-    created = [entry for host in hosts for name in names for entry in _entries_of(name, host, entries)]
+    listed = [entry for entry in entries if entry.target in PROTOCOL_HOSTS]
+    created: list[TargetEntry] = []
+    for host in hosts:
+        if names:
+            created += [entry for name in names for entry in _entries_of(name, names, listed, host, hosts)]
+        elif host in targets and all(entry.target != host for entry in kept):
+            created += [_move_to_host(entry, host, hosts) for entry in listed]
     have = {entry.target for entry in [*kept, *created]}
     created += [
         TargetEntry(target=target, protocol="multipaxos" if target in PROTOCOL_HOSTS else "")
@@ -156,12 +166,24 @@ def _select_targets(targets: Sequence[str], protocols: Sequence[str], entries: l
     return [*created, *kept]
 
 
-def _entries_of(protocol: str, host: str, entries: list[TargetEntry]) -> list[TargetEntry]:
+def _entries_of(
+    protocol: str, selected: Sequence[str], listed: list[TargetEntry], host: str, hosts: Sequence[str]
+) -> list[TargetEntry]:
     """Return the suite's entries for ``protocol`` with their options, or a default entry."""
-    own = [entry for entry in entries if entry.target in PROTOCOL_HOSTS and entry.protocol == protocol]
-    if not own:
-        return [TargetEntry(target=host, protocol=protocol)]
-    return [msgspec.structs.replace(entry, target=host) for entry in own]
+    own = [entry for entry in listed if (entry.protocol or "multipaxos") == protocol]
+    if own:
+        return [_move_to_host(entry, host, hosts) for entry in own]
+    # The default label omits a file's directory, so v1/mine.py and v2/mine.py need labels of their own.
+    label = ""
+    if any(other != protocol and short_name(other) == short_name(protocol) for other in selected):
+        label = protocol.removesuffix(".py:PROTOCOL") + (", simulated" if host == "simulated" else "")
+    return [TargetEntry(target=host, protocol=protocol, label=label)]
+
+
+def _move_to_host(entry: TargetEntry, host: str, hosts: Sequence[str]) -> TargetEntry:
+    """Return ``entry`` for the kind of cluster ``host``. If it runs on several ``hosts``, its labels differ."""
+    is_copy = entry.label and len(hosts) > 1 and host != entry.target
+    return msgspec.structs.replace(entry, target=host, label=f"{entry.label}, {host}" if is_copy else entry.label)
 
 
 def _apply_overrides(suite: Suite, options: dict[str, Any]) -> Suite:

@@ -107,7 +107,7 @@ class SynodTarget(Target):
         )
 
     def _label(self) -> str:
-        name = _short_name(self.protocol)
+        name = short_name(self.protocol)
         changed = [f"{field} {value}" for field, value in sorted(self.entry.cluster.items()) if field != "options"]
         changed += [f"{name} {value}" for name, value in sorted(self.entry.cluster.get("options", {}).items())]
         return ", ".join([name, *changed])
@@ -315,7 +315,7 @@ def _contents(running: Mapping[int, str], keys: Sequence[bytes] | None, *, appli
     return asyncio.run(read())
 
 
-def _short_name(protocol: str) -> str:
+def short_name(protocol: str) -> str:
     """Shorten ``path.py:ATTRIBUTE`` to the file or package name, plus the attribute unless it is PROTOCOL."""
     where, colon, attribute = protocol.rpartition(":")
     if not colon or not where.endswith(".py"):

@@ -138,3 +138,31 @@ def test_a_suite_compares_a_tuned_synod_with_etcd(bench, tmp_path):
 
 def test_no_built_in_suite_is_refused(bench):
     assert [bench(f"suite {name}").name for name in available_suites()] == available_suites()
+
+
+@pytest.mark.parametrize(
+    ("options", "labels"),
+    [
+        ("--target simulated", ["mine", "epaxos, simulated"]),
+        ("--target synod", ["mine", "epaxos"]),
+        ("--target synod --target simulated", ["mine, simulated", "epaxos, simulated", "mine", "epaxos"]),
+        ("--target synod --target simulated --protocol multipaxos", ["mine", "mine, simulated"]),
+    ],
+)
+def test_another_kind_of_cluster_runs_the_suites_protocols(bench, tmp_path, options, labels):
+    (tmp_path / "s.toml").write_text("""
+        targets = [{ label = "mine", cluster = { batch_max = 7 } }, { protocol = "epaxos" }, { target = "etcd" }]
+        experiments = [{ name = "e" }]
+    """)
+    plans = plan_suite(bench(f"suite s.toml --repetitions 1 {options}")).plans
+    assert [plan.label for plan in plans] == labels
+    assert {plan.shape.batch_max for plan in plans if plan.label.startswith("mine")} == {7}
+
+
+def test_protocol_files_of_the_same_name_are_labelled_with_their_paths(bench, tmp_path):
+    for version in ("v1", "v2"):
+        (tmp_path / version).mkdir()
+        (tmp_path / version / "mine.py").write_text("from replica.consensus.raft import PROTOCOL")
+    suite = bench("run --target simulated --protocol v1/mine.py:PROTOCOL,v2/mine.py:PROTOCOL,raft --repetitions 1")
+    labels = [plan.label for plan in plan_suite(suite).plans]
+    assert labels == ["v1/mine, simulated", "v2/mine, simulated", "raft, simulated"]
