@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 
 import msgspec
@@ -24,6 +25,7 @@ from bench.workloads.config import Workload
 from deploy.emulation.topology import load_topology
 from replica.consensus.interface import ConfigurationError
 from replica.simulation.environment.world import RunawayWorld
+from replica.simulation.replay import format_traceback
 
 COSTS_VARIABLE = "SYNOD_BENCH_COSTS"
 """Environment variable that overrides the path ``data/costs.json``."""
@@ -35,6 +37,23 @@ LATENCIES = 4
 REPEATS_MAX = 3
 
 UNSUPPORTED_SETTINGS = ("node", "driver", "shaping", "image")
+
+
+def _crash_error(error: Exception) -> TargetError:
+    """Return the failure of a run in which the protocol's code raised ``error``."""
+    frames = format_traceback(error).replace("\n  ", "; ")  # A failure's reason is printed on one line.
+    return TargetError(f"{type(error).__name__}: {error}{frames}")
+
+
+@contextmanager
+def _fail_run_on_error() -> Iterator[None]:
+    """Raise `TargetError` for any exception. The protocol runs in this process, and its bugs must not end the suite."""
+    try:
+        yield
+    except (ConfigurationError, SimulationLimit, RunawayWorld) as error:
+        raise TargetError(str(error)) from None
+    except Exception as error:
+        raise _crash_error(error) from error
 
 
 class SimulatedTarget(SynodTarget):
@@ -80,7 +99,7 @@ class SimulatedTarget(SynodTarget):
 
     def start(self, folder: Path) -> None:
         shape = msgspec.structs.replace(self.shape, replicas=self.replicas)
-        try:
+        with _fail_run_on_error():
             self._simulation = Simulation(
                 self.spec,
                 shape,
@@ -89,8 +108,6 @@ class SimulatedTarget(SynodTarget):
                 seed=self.seed,
             )
             self._simulation.start()
-        except (ConfigurationError, SimulationLimit, RunawayWorld) as error:
-            raise TargetError(str(error)) from None
 
     def generate(self, specs: Sequence[GeneratorSpec]) -> tuple[list[GeneratorResult], Window]:
         """Simulate a run. A closed loop whose window turns out too short for its latency is repeated with a longer one.
@@ -114,20 +131,17 @@ class SimulatedTarget(SynodTarget):
 
     def _generate(self, specs: Sequence[GeneratorSpec]) -> tuple[list[GeneratorResult], Window]:
         assert self._simulation is not None
-        try:
+        with _fail_run_on_error():
             return self._simulation.generate(specs, parse_faults(self.faults))
-        except (SimulationLimit, RunawayWorld) as error:
-            raise TargetError(str(error)) from None
 
     def place_leader(self) -> None:
         assert self._simulation is not None
         wanted = self.leading_region
         if wanted:
-            try:
-                if not self._simulation.place_leader(wanted) and self.shape.leader:
-                    raise TargetError(f"the leader could not be placed in {wanted}")
-            except (SimulationLimit, RunawayWorld) as error:
-                raise TargetError(str(error)) from None
+            with _fail_run_on_error():
+                placed = self._simulation.place_leader(wanted)
+            if not placed and self.shape.leader:
+                raise TargetError(f"the leader could not be placed in {wanted}")
 
     def counted(self) -> dict[str, int]:
         assert self._simulation is not None
@@ -198,6 +212,8 @@ class SimulatedTarget(SynodTarget):
             same, message = compare(simulation.replica_digests())
         except (SimulationLimit, RunawayWorld) as error:
             return "not compared", str(error)
+        except Exception as error:
+            raise _crash_error(error) from error
         if same is None:
             return "not compared", message
         if same:

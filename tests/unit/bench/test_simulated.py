@@ -324,3 +324,14 @@ def test_without_batching_every_read_costs_its_own_round():
     load(cluster, WRITES | {"writes": 0.0}, in_flight=16, seconds=0.05, warm_up_s=0.0)
     requests = cluster.replicas[cluster.leader]._grants.take_token() - 1
     assert requests == sum(client._next_read - 1 for client in cluster._clients.values()) > 16
+
+
+def test_an_exception_in_a_protocol_fails_only_its_run_and_names_the_line(tmp_path):
+    (tmp_path / "broken.py").write_text(
+        "from msgspec.structs import replace\n"
+        "from replica.consensus.raft import PROTOCOL as RAFT\n"
+        "PROTOCOL = replace(RAFT, create=lambda context, options: context.missing)\n"
+    )
+    entry = TargetEntry(target="simulated", protocol=f"{tmp_path}/broken.py:PROTOCOL")
+    with pytest.raises(TargetError, match=r"AttributeError: .*missing.*broken\.py:3"):
+        find_target("simulated")(entry, ClusterShape()).start(tmp_path)
