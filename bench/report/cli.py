@@ -174,18 +174,21 @@ def compare(first: str, second: str, as_json: bool, strict: bool) -> None:
 
 
 def _side(text: str) -> Side:
-    path, label = Path(text), ""
-    if not path.exists() and ":" in text:
-        head, _, label = text.rpartition(":")
-        path = Path(head)
+    head = text
+    while not Path(head).exists() and ":" in head:  # A name may contain colons, as in results:mine:FAST.
+        head = head.rpartition(":")[0]
+    path, label = Path(head), text[len(head) + 1 :]
     try:
         result_set = read_results(path)
     except ResultsError as error:
         raise click.ClickException(str(error)) from None
     from bench.report.compare import Side
-    from bench.report.target_names import display_name
+    from bench.report.target_names import SIMULATED, display_name
 
     labels = {display_name(run.deployment): run.deployment.label for run in result_set.runs}
+    known = {*labels, *labels.values()}
+    if label not in known and label + SIMULATED in known:
+        label += SIMULATED  # Headlines omit the suffix.
     label = labels.get(label, label)
     if label and label not in labels.values():
         available = ", ".join(map(shlex.quote, sorted(labels)))  # A name may contain commas.

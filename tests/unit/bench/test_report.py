@@ -578,3 +578,10 @@ def test_an_unpaired_ratio_of_single_values_has_no_interval():
     assert result.mean == pytest.approx(2.0)
     assert result.low is result.high is None
     assert unpaired_ratio([], [1.0]) is None
+
+
+def test_compare_accepts_the_names_that_headlines_print(tmp_path):
+    results = write_results(tmp_path, [run_result("x", "mine, simulated"), run_result("x", "mine:FAST, simulated")])
+    done = CliRunner().invoke(compare_command, [f"{results}:mine", f"{results}:mine:FAST", "--json"])
+    assert done.exit_code == 0, done.output
+    assert len(msgspec.json.decode(done.output)) == 1
