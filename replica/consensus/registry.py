@@ -10,12 +10,16 @@ This is the only module of the package that reads files. No protocol imports it.
 from __future__ import annotations
 
 import importlib
+import warnings
 from typing import Final
 
 from replica.plugin_files import import_file
 from replica.plugins import entry_points
 
 from .interface import ConfigurationError, ProtocolSpec
+
+_ROUTINGS: Final = ("leader", "nearest", "owner", "head-tail")
+_READ_METHODS: Final = ("log", "read-index", "lease", "quorum")
 
 GROUP: Final = "synod.protocols"
 """The entry-point group."""
@@ -97,4 +101,15 @@ def _from_file(path: str, attribute: str) -> ProtocolSpec:
 def _checked(found: object, name: str) -> ProtocolSpec:
     if not isinstance(found, ProtocolSpec):
         raise ConfigurationError(f"protocol: {name!r} is a {type(found).__name__}, not a ProtocolSpec")
+    capabilities = found.capabilities
+    _warn_if_unknown(name, "routing", capabilities.routing, _ROUTINGS)
+    for method in sorted(capabilities.reads):
+        _warn_if_unknown(name, "read method", method, _READ_METHODS)
     return found
+
+
+def _warn_if_unknown(protocol: str, what: str, value: str, known: tuple[str, ...]) -> None:
+    """Warn of a mistyped capability. It is no error, because plug-ins with such values have always loaded."""
+    if value not in known:
+        message = f"protocol {protocol} declares the unknown {what} {value!r} (use one of: {', '.join(known)})"
+        warnings.warn(message, stacklevel=1)

@@ -240,3 +240,17 @@ def test_a_replica_id_is_never_reused():
     again = Configuration(3, (Member(2), Member(3)), "multipaxos", {}, retired=(1, 3))
     with pytest.raises(ConfigurationError, match="replica id 3 has been used before"):
         validate_configuration(PROTOCOL, again)
+
+
+@pytest.mark.parametrize(
+    ("change", "message"),
+    [("routing='any'", "routing 'any' .*nearest"), ("reads=frozenset({'readindex'})", "'readindex' .*read-index")],
+)
+def test_an_unknown_capability_value_gives_a_warning(tmp_path, change, message):
+    (tmp_path / "mistyped.py").write_text(
+        "from msgspec.structs import replace\n"
+        "from replica.consensus.raft import PROTOCOL as RAFT\n"
+        f"PROTOCOL = replace(RAFT, capabilities=replace(RAFT.capabilities, {change}))\n"
+    )
+    with pytest.warns(UserWarning, match=message):
+        find_protocol(f"{tmp_path}/mistyped.py:PROTOCOL")
