@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import datetime as dt
 import secrets
+import time
 import tomllib
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
@@ -95,7 +97,7 @@ def certs(
 @with_role_option
 @click.option("--expires", type=Duration(min=1, needs_unit=True), help="Validity, such as 12h or 90d.")
 @click.option("--update", is_flag=True, help="Set the given role, prefixes or expiry of NAME; the token stays valid.")
-@click.option("--rotate", is_flag=True, help="Replace the token of NAME with a new one, and print it.")
+@click.option("--rotate", is_flag=True, help="Replace the token of NAME with a new one of equal expiry, and print it.")
 @click.option("--revoke", is_flag=True, help="Remove every token of NAME.")
 @click.option("--list", "listing", is_flag=True, help="List the tokens.")
 @click.option("--import", "importing", is_flag=True, help="Copy the tokens of FILE into the cluster.")
@@ -143,20 +145,41 @@ def token(
         fields = {"sha256": hash_token(secret), **fields}
     _check_fields(fields, adding=adding, update=update, revoke=revoke)
     name = _utf8(name, "--name")
+    keeps_expiry, note = rotate and expires is None, ""
     if file is None:
         from deploy.security.cluster_tokens import set_token
 
         with exit_on_error(as_json=as_json), open_store(**connection) as store:
+            if keeps_expiry:
+                note = _check_kept_expiry(store.auth.describe().tokens, name)
             if revoke:
                 store.auth.revoke_token(name)
             else:
                 set_token(store.auth, name, fields, adding=adding, roles=roles)
     else:
+        if keeps_expiry:
+            note = _check_kept_expiry(_read_tokens(file), name)
         if revoke or rotate:
             _revoke_in_cluster(file, name, connection, rotating=rotate, as_json=as_json)
         _change_file(file, name, None if revoke else fields, adding=adding)
     if "sha256" in fields:
         click.echo(json_text({"token": secret}) if as_json else secret)
+    if note:
+        click.echo(note, err=True)
+
+
+def _check_kept_expiry(tokens: Iterable[Token], name: str) -> str:
+    """Return a note on the expiry that a rotation of ``name`` keeps. Raises `click.ClickException` if it has passed."""
+    named = [token for token in tokens if token.name == name]
+    if len(named) != 1 or named[0].expires_at is None:
+        return ""
+    expires_at = named[0].expires_at
+    when = dt.datetime.fromtimestamp(max(0, expires_at), dt.UTC).isoformat(timespec="seconds")
+    if expires_at <= time.time():
+        raise click.ClickException(
+            f"the token {name!r} expired at {when}, and a rotation keeps that time; nothing was changed: add --expires"
+        )
+    return f"The new token expires at {when}, as the old one did; --update --expires changes that."
 
 
 def _token_fields(

@@ -16,7 +16,7 @@ from replica.access.passwords import password_token
 from replica.cli import main
 from replica.client import MaybeCommitted, PermissionDenied, Unauthenticated, Unsupported, connect_async
 from replica.kv import operations as kv
-from replica.kv.auth.records import Proof
+from replica.kv.auth.records import Proof, Token
 from replica.kv.features import LEVEL_3
 from replica.node.availability import Condition
 from replica.node.clients import access
@@ -396,6 +396,11 @@ async def test_the_commands_secure_a_cluster_and_a_token_file_is_the_way_back_in
         second = await synod(at, "token --name ci --rotate", token=root)
         assert "revoked" in await synod(at, "auth whoami", token=first, status=5)
         assert json.loads(await synod(at, "auth whoami --json", token=second))["user"] == "ada"
+
+        async with client(cluster, token=root) as store:
+            await store.auth.import_token(Token("past", "0" * 64, "read", (), 1.0))
+        assert "add --expires" in await synod(at, "token --name past --rotate", token=root, status=1)
+        await synod(at, "token --name past --revoke", token=root)
 
         old = await synod(at, f"token {file} --name old --role write --prefix old/")
         assert await synod(at, f"token {file} --import", token=root) == "rescue: skipped: it was revoked\nold: imported"

@@ -93,3 +93,20 @@ def test_the_error_for_an_invalid_tokens_file_names_it(tmp_path):
     file.write_bytes('name = "Zürich"'.encode("cp1252"))
     with pytest.raises(TokenFileError, match=r"tokens\.toml.*save it as UTF-8"):
         Tokens(str(file))
+
+
+def test_a_rotation_names_the_expiry_that_it_keeps_and_is_refused_if_that_has_passed(tmp_path):
+    file = tmp_path / "tokens.toml"
+    make(file, "job", "--expires", "1h")
+    rotate = [str(file), "--name", "job", "--rotate"]
+    expiry = tomllib.loads(file.read_text())["tokens"][0]["expires"]
+    assert f"expires at {expiry.isoformat()}" in CliRunner().invoke(token, rotate).stderr
+
+    expired = file.read_text().replace(f"expires = {expiry.year}", "expires = 2020")
+    file.write_text(expired)
+    refused = CliRunner().invoke(token, rotate)
+    assert (refused.exit_code, refused.stdout, file.read_text()) == (1, "", expired)
+    assert "--expires" in refused.stderr
+
+    secret = CliRunner().invoke(token, [*rotate, "--expires", "1h"]).stdout.strip()
+    assert Tokens(str(file)).grant_of((("authorization", f"Bearer {secret}"),)).name == "job"
