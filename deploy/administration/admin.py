@@ -38,13 +38,17 @@ OPEN = Access()
 class AdminError(Exception):
     """A replica rejected a call or, if ``unreachable`` is set, did not respond.
 
-    ``aborted`` marks a rejection that changed nothing, and that a retry may not meet.
+    ``aborted`` marks a rejection that changed nothing, and that a retry may not meet. ``unauthenticated`` marks a
+    rejection of the caller's credential.
     """
 
-    def __init__(self, message: str, *, unreachable: bool = False, aborted: bool = False) -> None:
+    def __init__(
+        self, message: str, *, unreachable: bool = False, aborted: bool = False, unauthenticated: bool = False
+    ) -> None:
         super().__init__(message)
         self.unreachable = unreachable
         self.aborted = aborted
+        self.unauthenticated = unauthenticated
 
 
 def _channel(address: str, access: Access) -> grpc.Channel:
@@ -89,6 +93,7 @@ def _call(
                 f"replica at {address} {'does not answer' if unreachable else 'refused'}: {text}",
                 unreachable=unreachable,
                 aborted=code is grpc.StatusCode.ABORTED,
+                unauthenticated=code is grpc.StatusCode.UNAUTHENTICATED,
             ) from None
 
 

@@ -344,17 +344,8 @@ def _request(
     """Return the request that adds the replica running at ``client``."""
     if not client or not peer:
         raise click.UsageError("--endpoints needs --client and --peer: the addresses of the new replica")
-    present = target.members().current()
-    newcomer = _await_newcomer(target, client, peer, new, wait_s)
-    if newcomer.cluster != present.cluster:
-        raise click.ClickException(
-            f"the replica at {client} belongs to cluster {newcomer.cluster!r}, not {present.cluster!r}: if it is new, "
-            "start it with that name on an empty data directory"
-        )
-    if new not in {None, newcomer.replica}:
-        raise click.ClickException(f"the replica at {client} has id {newcomer.replica}, not {new}")
     return admin_pb2.ReplaceMemberRequest(
-        add=newcomer.replica,
+        add=_identify_newcomer(target, client, peer, new, wait_s),
         client_address=client,
         peer_address=peer,
         in_steps=True,
@@ -362,10 +353,33 @@ def _request(
     )
 
 
+def _identify_newcomer(target: ClusterTarget, client: str, peer: str, new: int | None, wait_s: float) -> int:
+    """Return the id of the new replica at ``client``."""
+    present = target.members().current()
+    newcomer = _await_newcomer(target, client, peer, new, wait_s)
+    if newcomer is None:
+        # A wrong id changes nothing: the leader adds only a replica that has caught up under this id and cluster name.
+        new = new or admin.settings(target.members().coordinator()[1], access=target.access).unused_replica
+        note = f"The replica at {client} does not know your credential yet, so its id is assumed to be {new}."
+        click.echo(printable(note), err=True)
+        return new
+    if newcomer.cluster != present.cluster:
+        raise click.ClickException(
+            f"the replica at {client} belongs to cluster {newcomer.cluster!r}, not {present.cluster!r}: if it is new, "
+            "start it with that name on an empty data directory"
+        )
+    if new not in {None, newcomer.replica}:
+        raise click.ClickException(f"the replica at {client} has id {newcomer.replica}, not {new}")
+    return newcomer.replica
+
+
 def _await_newcomer(
     target: ClusterTarget, client: str, peer: str, new: int | None, wait_s: float
-) -> admin_pb2.StatusReply:
-    """Return the status of the new replica, which may still be starting.
+) -> admin_pb2.StatusReply | None:
+    """Return the status of the new replica, which may still be starting; None if it rejects the caller's credential.
+
+    A new replica with a token file requires authentication, but knows the cluster's users and tokens only once it has
+    joined.
 
     Waiting is opt-in, because a script may start the replica only after the failure has given it the command.
     """
@@ -376,6 +390,8 @@ def _await_newcomer(
             # Behind NAT the address to advertise is not reachable: the replica may be among the endpoints instead.
             return admin.status(target.members().address_of(new, client) if new else client, access=target.access)
         except admin.AdminError as error:
+            if error.unauthenticated:
+                return None
             first = not command
             command = command or describe_join(target.members(), target.access, client=client, peer=peer, replica=new)
             if not error.unreachable or time.monotonic() >= deadline:

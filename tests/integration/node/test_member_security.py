@@ -85,3 +85,16 @@ async def test_founders_with_other_quorums_or_leases_are_refused(tmp_path, proto
         await cluster.stop(2)
         await cluster.start(2, protocol__options=f"{first},heartbeat_s=0.04", data=str(tmp_path / "again"))
         await eventually(lambda: node.disk.storage.log.admitted, "admission despite other timers")
+
+
+async def test_a_token_of_the_cluster_adds_a_member_that_knows_only_its_token_file(tmp_path, tokens, monkeypatch):
+    async with nodes(tmp_path, 1, security__tokens=tokens) as cluster:
+        await cluster.start()
+        await cluster.ready()
+        monkeypatch.setenv("SYNOD_ENDPOINTS", url_of(cluster))
+        monkeypatch.setenv("SYNOD_TOKEN", (await synod("token", "--name", "ada", "--role", "admin")).stdout.strip())
+        peer, client = free_addresses(2)
+        add = ("member", "add", "--peer", peer, "--client", client)
+        await start_from(cluster, shlex.split((await synod(*add, status=1)).stderr.partition("synod serve ")[2]))
+        assert "nothing was changed" in (await synod(*add, "--id", "7", "--timeout", "1", status=1)).stderr
+        assert "replica 2 is a member" in (await synod(*add, "--timeout", "10")).stdout
