@@ -77,7 +77,7 @@ class Connector:
         if reconnect.mismatch is None:
             return None
         self.mismatches.add(endpoint, reconnect.mismatch, reconnect.reason)
-        return self.mismatches.fatal_error(self._candidates())
+        return self.mismatches.fatal_error(self._candidates(), self._unreached)
 
     def _candidates(self) -> Sequence[str]:
         """Return the endpoints that could serve the client: not advertised addresses that have only ever failed."""

@@ -14,7 +14,7 @@ the leader, so a client with fewer seeds than members also probes once, to know 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from typing import Final, Protocol
 
 from replica.client.errors import NotCommitted, WrongCluster
@@ -73,11 +73,16 @@ class MismatchTracker:
         """Reset after a replica has served the client."""
         self._found.clear()
 
-    def fatal_error(self, known: Sequence[str]) -> NotCommitted | None:
-        """Return an error if all ``known`` endpoints reject the client, or a majority belongs to another cluster."""
+    def fatal_error(self, known: Sequence[str], unreached: Container[str]) -> NotCommitted | None:
+        """Return an error if a majority of the ``known`` endpoints rejects the client, and no other can serve it.
+
+        Token files may differ, so one replica may accept what the others reject: each is tried, unless it is among the
+        ``unreached``. If a majority belongs to another cluster, the others do not matter.
+        """
         rejections = [self._found[endpoint] for endpoint in known if endpoint in self._found]
         foreign = [found for found in rejections if found[0] is WrongCluster]
-        if len(rejections) < len(known) and 2 * len(foreign) <= len(known):
+        all_tried = all(endpoint in self._found or endpoint in unreached for endpoint in known)
+        if 2 * len(rejections if all_tried else foreign) <= len(known):
             return None
         kind, reason = (foreign or rejections)[-1]
         return kind(reason)

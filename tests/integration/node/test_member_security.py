@@ -6,7 +6,7 @@ import pytest
 
 from deploy.security.certificates import CertificateAuthority
 from replica.cli.serve import read_config, serve
-from replica.client import connect_async
+from replica.client import Unauthenticated, connect_async
 from replica.gateways import make_gateway
 from replica.node.clients.access import hash_token
 from replica.node.replica import Replica
@@ -98,3 +98,14 @@ async def test_a_token_of_the_cluster_adds_a_member_that_knows_only_its_token_fi
         await start_from(cluster, shlex.split((await synod(*add, status=1)).stderr.partition("synod serve ")[2]))
         assert "nothing was changed" in (await synod(*add, "--id", "7", "--timeout", "1", status=1)).stderr
         assert "replica 2 is a member" in (await synod(*add, "--timeout", "10")).stdout
+
+
+async def test_a_wrong_token_is_not_reported_as_an_outage_while_a_replica_is_down(tmp_path, tokens):
+    async with nodes(tmp_path, security__tokens=tokens) as cluster:
+        await cluster.start()
+        await cluster.ready()
+        endpoints = url_of(cluster)
+        await cluster.stop(3)
+        async with connect_async(endpoints, token="wrong", timeout_s=10) as store:
+            with pytest.raises(Unauthenticated):
+                await store.get("key")
