@@ -94,6 +94,9 @@ RESULT_BYTES_MAX: Final = 3 << 20
 SYSTEM_PREFIX: Final = b"\x00synod/"
 """Keys reserved for the system."""
 
+NO_SPACE_ALARM_KEY: Final = SYSTEM_PREFIX + b"etcd/nospace"
+"""Holds the member ids with etcd's manual `NOSPACE` alarm, as a MessagePack list. 0 means all members."""
+
 
 REVISION_MAX: Final = (1 << 63) - 1
 """The largest revision, lease and session id that an operation may name."""

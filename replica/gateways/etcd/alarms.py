@@ -27,9 +27,6 @@ from .headers import Headers
 from .maintenance import SERVICE
 from .services import Method, add_peer_method
 
-KEY: Final = kv.SYSTEM_PREFIX + b"etcd/nospace"
-"""Holds the member ids with an alarm, as a MessagePack list. 0 means all members."""
-
 CACHE_S: Final = 0.1
 """How long the alarm state is cached, and so how late a change made at another replica may be noticed."""
 
@@ -57,7 +54,7 @@ class Alarms:
 
     def _read(self) -> tuple[set[int], int]:
         """Return the members with an alarm and the revision of the alarm key, and refresh the cache."""
-        item = self._store.history.latest(KEY)
+        item = self._store.history.latest(kv.NO_SPACE_ALARM_KEY)
         members = set() if item is None else msgspec.msgpack.decode(item.value, type=set[int])
         self._raised, self._cached_until = bool(members), monotonic() + CACHE_S
         return members, 0 if item is None else item.mod_revision
@@ -111,7 +108,7 @@ class Alarms:
 
     async def _write(self, members: set[int], revision: int) -> bool:
         """Write the alarm key. Return False if it has changed since ``revision``."""
-        put = kv.Put(KEY, msgspec.msgpack.encode(sorted(members)), if_revision=revision)
+        put = kv.Put(kv.NO_SPACE_ALARM_KEY, msgspec.msgpack.encode(sorted(members)), if_revision=revision)
         done: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         self._store.engine.propose_detached(encode_operations([put]), 1, done.set_result, system=True)
         await asyncio.wait([done], timeout=REQUEST_TIMEOUT_S)

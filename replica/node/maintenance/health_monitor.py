@@ -12,8 +12,13 @@ import time
 from collections.abc import Iterator
 from typing import Final
 
+import msgspec
+
 from replica.consensus.frontiers import reach
 from replica.consensus.timing import describe_long_timeouts
+from replica.kv.history import History
+from replica.kv.layout import CorruptState
+from replica.kv.operations import NO_SPACE_ALARM_KEY
 from replica.node.availability import Condition
 from replica.node.cluster.links import PeerLinks
 from replica.node.engine import Engine
@@ -107,6 +112,7 @@ class HealthMonitor:
                 reason = "too few members are reachable for a quorum"
             if engine.state.ordered is not None:
                 problems += self.apply_lag.problems(now, reach(engine.driver.status().decided), engine.state.progress)
+                problems += self._alarm_problems(engine.state.ordered.history)
             if self._timeouts[0] != engine.driver.epoch:
                 self._timeouts = engine.driver.epoch, list(self._timeout_problems())
             problems += self._timeouts[1]
@@ -131,6 +137,17 @@ class HealthMonitor:
         elif space.free_bytes < LOW_SPACE_RESERVES * reserve:
             left = f"{engine.config.data}: the file system has {space.free_bytes >> 20} MiB left"
             yield Problem(Check.FREE_SPACE, f"{left}, and writes are rejected below {reserve >> 20} MiB")
+
+    def _alarm_problems(self, history: History) -> Iterator[Problem]:
+        if not self._engine.config.etcd.enabled:
+            return
+        try:
+            alarm = history.latest(NO_SPACE_ALARM_KEY)
+        except CorruptState:
+            return  # the scrub reports it, and quarantines the replica
+        if alarm is not None and msgspec.msgpack.decode(alarm.value):
+            message = "the alarm NOSPACE is raised, so etcd's clients cannot add data: run `etcdctl alarm disarm`"
+            yield Problem(Check.FREE_SPACE, message, subject="alarm")
 
     def _certificate_problems(self) -> Iterator[Problem]:
         engine = self._engine

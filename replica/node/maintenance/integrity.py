@@ -126,7 +126,9 @@ class IntegrityMonitor:
         self._compared_at = time.monotonic()
 
     def _is_excused(self, member: int, error: str) -> bool:
-        """Return True during a rolling upgrade, and for a member that is down, which has a warning of its own."""
+        """Return True during a rolling upgrade, and for a member that is drained or down, which the status shows."""
+        if error.endswith(Condition.DRAINED.value):
+            return True
         peer = self._links.transport.peers().get(member)
         return error.startswith(OTHER_RELEASE) or (peer is not None and not (peer.connected and peer.heard))
 

@@ -7,7 +7,7 @@ import pytest
 from replica.rpc import Channel, RpcError
 from replica.wire.etcd import rpc_pb2 as pb
 from tests.support.etcd import call
-from tests.support.nodes import nodes
+from tests.support.nodes import eventually, nodes
 
 PUT = pb.PutRequest(key=b"k")
 ADDING = [
@@ -43,6 +43,11 @@ async def test_an_alarm_survives_a_restart_and_blocks_new_data_until_it_is_disar
     await cluster.stop(*cluster.members)
     await cluster.start()
     await cluster.ready()
+
+    def warns():
+        return "NOSPACE" in str(cluster.running[1].engine.health.problems)
+
+    await eventually(warns, "the warning")
     everything = pb.DeleteRangeRequest(key=b"\0", range_end=b"\0")
     assert (await call_at(clients[0], "KV/DeleteRange", everything, pb.DeleteRangeResponse)).deleted == 1
     for member, client in enumerate(clients):
@@ -53,6 +58,7 @@ async def test_an_alarm_survives_a_restart_and_blocks_new_data_until_it_is_disar
         assert [await alarm(client, "DEACTIVATE", member) for _ in range(2)] == [[member], []]
     for arguments in ADDING:
         await call_at(clients[-1], *arguments)
+    await eventually(lambda: not warns(), "the end of the warning")
 
 
 async def test_unsupported_alarms_and_unauthorized_peers_are_rejected(cluster):

@@ -139,6 +139,17 @@ async def test_a_periodic_check_that_fails_is_a_warning_until_one_succeeds(tmp_p
         await eventually(lambda: not warnings(), "the warning ends")
 
 
+async def test_a_drained_replica_does_not_fail_the_periodic_check(tmp_path):
+    async with nodes(tmp_path) as cluster:
+        await cluster.start()
+        await cluster.ready()
+        leader, [drained, _] = await cluster.leader(), await cluster.followers()
+        async with admin(drained) as stub:
+            await stub.Drain(wire.DrainRequest())
+        await leader.integrity._compare()
+        assert not leader.engine.health.failed_comparison
+
+
 async def test_a_stopped_replica_is_listed_without_a_digest(tmp_path):
     async with nodes(tmp_path) as cluster:
         await cluster.start()
