@@ -176,7 +176,7 @@ class LeadershipLost(LeaseLost):
 class FutureRevision(NotCommitted):
     """The requested revision does not exist yet on the replica that served the read."""
 
-    advice = "read at an earlier revision, or read without one"
+    advice = "use an earlier revision, or read without one"
 
 
 class WrongCluster(NotCommitted):
