@@ -165,11 +165,13 @@ def test_a_rule_is_complete_only_with_all_its_pins_although_it_was_lifted_meanwh
     writer.log(GOOD, "first", aliases="live")
     writer.md.alias("net@live", 2)
     earlier = copies.start(md.protect, "live")
+    wait_until(lambda: copies.begun[2], "it has pinned first@1, and copies net@2")
     md.unprotect("live")
     with pytest.raises(Superseded, match="lifted the rule"):
         copies.finish(2, earlier)
     writer.md.alias("net@live", writer.log(OTHER))
     earlier = copies.start(md.protect, "live")
+    wait_until(lambda: copies.begun[3], "it has pinned first@1, and copies net@3")
     md.unprotect("live")
     copies.gates[1].clear()
     later = copies.start(md.protect, "live")
