@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import difflib
+import math
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from typing import Any, Final
 
@@ -22,6 +23,9 @@ NOUNS: Final = {"metrics": "metric", "params": "parameter", "tags": "tag", "cust
 
 NAMES_MAX: Final = 50_000
 """Maximum number of names that are compared with the unknown one."""
+
+HINT_ENTRIES_MAX: Final = 10_000
+"""Maximum number of stored metrics or parameters that are read to explain an empty result."""
 
 SHOWN_MAX: Final = 5
 
@@ -63,11 +67,13 @@ async def check_order(
 async def warn_of_unknown_names(db: Database, tails: TailReader, plan: QueryPlan) -> None:
     """Log a warning for each metric or parameter that a filter compares, and that no object of its types has.
 
-    This reads the store, so call it only to explain an empty result.
+    This reads the store, so call it only to explain an empty result. In a large store it gives up without a warning.
     """
     compared = {(each.field.entity, each.field.key): each.field for each in conditions_in(plan.node) if each.constants}
     for field in compared.values():
-        if field.entity in {"metrics", "params"} and (problem := await _describe_unknown(db, tails, plan, field)):
+        if field.entity not in {"metrics", "params"}:
+            continue
+        if problem := await _describe_unknown(db, tails, plan, field, entries_max=HINT_ENTRIES_MAX):
             logger.warning("the filter matches no run, and %s", problem)
 
 
@@ -81,15 +87,22 @@ async def check_field(db: Database, tails: TailReader, plan: QueryPlan, field: F
     raise FilterError(problem, source, field.position)
 
 
-async def _describe_unknown(db: Database, tails: TailReader, plan: QueryPlan, field: Field) -> str | None:
-    """Return a message with similar names if no object of the query's types has the field, and otherwise None."""
+async def _describe_unknown(
+    db: Database, tails: TailReader, plan: QueryPlan, field: Field, *, entries_max: float = math.inf
+) -> str | None:
+    """Return a message with similar names if no object of the query's types has the field.
+
+    Returns None if one has it, or if more than ``entries_max`` entries would have to be read to find out.
+    """
     if field.entity not in NOUNS:
         return None
     if field.entity == "metrics" and any(field.key in typedef.metrics for typedef in plan.types):
         return None  # declared, and not logged yet
     known: set[str] = set()
+    entries = 0
     async for name in _names(db, tails, plan, field.entity):
-        if name == field.key:
+        entries += 1
+        if name == field.key or entries > entries_max:
             return None
         if len(known) < NAMES_MAX:
             known.add(name)
