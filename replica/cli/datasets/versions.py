@@ -144,6 +144,7 @@ def read(
     rows = table.to_pylist()
     if as_json:
         _warn_of_infinities(table)
+        _warn_of_bytes(table)
         for row in rows:
             click.echo(json_text(_jsonable(row)))
         return

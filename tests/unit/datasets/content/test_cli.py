@@ -215,6 +215,7 @@ def test_an_export_to_json_writes_bytes_in_base64(run, tmp_path):
     assert [f"column {name!r} has bytes" in said for name in ("raw", "image", "n")] == [True, True, False]
     assert json.loads((tmp_path / "t.jsonl").read_text()) == {"raw": "/w==", "image": {"bytes": "iVBORw=="}, "n": 1}
     assert "wrote 1 row to" in said
+    assert "column 'raw' has bytes" in run("read", "t", "--json")
 
 
 def test_an_export_to_csv_names_the_unit_of_durations(run, tmp_path):
