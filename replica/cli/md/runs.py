@@ -13,7 +13,6 @@ import click
 from replica.cli.exit_status import EXIT_STATUS_HELP
 from replica.cli.md.common import (
     at_option,
-    find_ref,
     limit_option,
     open_metadata,
     print_table,
@@ -23,6 +22,7 @@ from replica.cli.md.common import (
     store_options,
     time_text,
     to_builtins,
+    warn_of_hidden_run,
 )
 from replica.text.output import json_text, printable
 
@@ -187,10 +187,16 @@ def _metric_text(run: AnyObject, summaries: Mapping[str, MetricSummary], field: 
 @store_options
 def metrics(*, ref: str, name: str | None, plot: bool, at: int | None, as_json: bool, **connection: Any) -> None:
     """Print a summary of a run's metrics, or every point of the metric NAME."""
+    from replica.metadata.run_names import find_object
+
     if plot and name is None:
         raise click.UsageError("--plot draws one metric: name it")
     with open_metadata(as_json=as_json, **connection) as metadata:
-        found = find_ref(metadata, ref, at=at, prefer_run=True)
+        found = find_object(metadata, ref, at=at)
+        # A model is often named like its run. It is meant only if it has metrics of its own.
+        if found.kind != "execution" and not metadata.summaries([found], at=at)[found.id]:
+            found = find_object(metadata, ref, at=at, prefer_run=True)
+        warn_of_hidden_run(metadata, ref, found, at=at)
         summaries = metadata.summaries([found], at=at)[found.id] if name is None else {}
         points = [] if name is None else list(metadata.metric(found, name, at=at))
     if name is None:

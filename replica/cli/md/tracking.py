@@ -73,8 +73,9 @@ def sync(
     elif not only_list:
         targets: dict[tuple[str, str], list[SpooledRun]] = {}
         for run in runs:
-            if run.status == "running":
-                run.problems.append("skipped, because its process is still running. Sync an offline run after its end")
+            if run.status == "running" and not run.id:  # a run that has reached its store uploads for itself
+                note = "skipped, because its process is still running. Sync an offline run after its end"
+                click.echo(printable(f"{run.directory.name}: {note}"), err=True)
             if run.uploadable and run.header is not None:
                 url = connection["endpoints"] if named else run.header.url
                 if not named and url.startswith(LOCAL_URL) and not local_store(url).is_dir():

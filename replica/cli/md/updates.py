@@ -20,7 +20,6 @@ from replica.cli.md.common import (
 from replica.text.output import json_text, printable
 
 if TYPE_CHECKING:
-    from replica.metadata import Metadata
     from replica.metadata.model import AnyObject
 
 
@@ -38,27 +37,14 @@ def tag(*, ref: str, tags: tuple[str, ...], remove: tuple[str, ...], as_json: bo
             raise click.UsageError(f"a tag is set as NAME=TEXT, not as {printable(each)!r}; use --remove to remove one")
         given[name] = text
     with open_metadata(as_json=as_json, strict=bool(remove), **connection) as metadata:
-        found = _find_tag_target(metadata, ref) if given else find_ref(metadata, ref)
+        found = find_ref(metadata, ref)
         if given:
-            metadata.tag(found, given)
+            metadata.tag(require_unique(metadata, ref, found), given)
         now = metadata.tags(found)
     if as_json:
         click.echo(json_text(now))
     else:
         print_table(("TAG", "TEXT"), list(now.items()))
-
-
-def _find_tag_target(metadata: Metadata, ref: str) -> AnyObject:
-    """Return the object whose tags change. Raises `InvalidValue` if another has the same name."""
-    from replica.metadata.errors import InvalidValue
-    from replica.metadata.run_names import find_object, hides_run
-
-    found = find_object(metadata, ref)
-    if hides_run(metadata, ref, found):
-        error = InvalidValue(f"{ref} names both a run and {found.label}")
-        error.advice = f"write synod.run:{ref} or {ref}@latest"
-        raise error
-    return require_unique(metadata, ref, found)
 
 
 @click.command(epilog=EXIT_STATUS_HELP)

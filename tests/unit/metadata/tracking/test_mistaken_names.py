@@ -7,6 +7,7 @@ from click.testing import CliRunner
 
 import synod
 from replica.cli import main
+from replica.metadata.query import suggestions
 
 
 def command(*arguments, status=0):
@@ -34,9 +35,18 @@ def test_metrics_and_files_are_those_of_the_run_that_is_named_like_its_model(end
     assert synod.download("resnet").read_text() == "1"
 
 
-def test_a_name_of_a_run_and_a_model_is_not_tagged(endpoints):
-    assert "synod.run:resnet" in command("tag", "resnet", "a=b", status=2).stderr
-    assert json.loads(command("tag", "resnet@1", "--json").stdout) == {}
+def test_a_model_with_metrics_of_its_own_keeps_its_name(endpoints):
+    with synod.connect(endpoints) as store:
+        md = synod.Metadata(store)
+        md.log_metrics(md.lookup("resnet"), {"acc": [(0, 0.9)]})
+    result = command("metrics", "resnet", "--json")
+    assert list(json.loads(result.stdout)) == ["acc"]
+    assert "synod.run:resnet" in result.stderr
+
+
+def test_a_name_of_a_run_and_a_model_tags_the_model_with_a_warning(endpoints):
+    assert "synod.run:resnet" in command("tag", "resnet", "c=d").stderr
+    assert json.loads(command("tag", "resnet@1", "--json").stdout) == {"c": "d"}
     for ref in ("resnet@latest", "synod.run:resnet", "other"):
         assert json.loads(command("tag", ref, "a=b", "--json").stdout)["a"] == "b"
 
@@ -53,6 +63,13 @@ def test_a_filter_on_a_name_that_no_run_has_warns(endpoints, caplog):
     assert synod.runs(filter="metrics.los < 1 OR params.lrr = 0.1").empty
     assert "did you mean 'loss'" in caplog.text
     assert "did you mean 'lr'" in caplog.text
+
+
+def test_the_search_for_a_mistyped_name_is_bounded(endpoints, caplog, monkeypatch):
+    monkeypatch.setattr(suggestions, "HINT_ENTRIES_MAX", 2)
+    synod.start_run(params={"a": 1, "b": 2}).finish()
+    assert synod.runs(filter="params.lrr = 0.1").empty
+    assert not caplog.text
 
 
 def test_curves_without_points_have_the_usual_columns(endpoints):
@@ -76,3 +93,9 @@ def test_sync_says_why_it_skips_a_run(tmp_path):
     with synod.start_run(offline=True, endpoints=f"file:{tmp_path / 'store'}"):
         assert "still running" in command("sync").stderr
         assert not command("sync", "--list").stderr
+        assert json.loads(command("sync", "--json").stdout)[0]["problems"] == []
+
+
+def test_sync_does_not_warn_of_a_run_that_uploads_for_itself(tmp_path):
+    with synod.start_run(endpoints=f"file:{tmp_path / 'store'}"):
+        assert not command("sync").stderr
