@@ -74,10 +74,11 @@ class Connector:
             self._unreached.add(endpoint)
         else:
             self._unreached.discard(endpoint)
+        self.mismatches.disconnected(endpoint, failed=endpoint in self._unreached)
         if reconnect.mismatch is None:
             return None
         self.mismatches.add(endpoint, reconnect.mismatch, reconnect.reason)
-        return self.mismatches.fatal_error(self._candidates(), self._unreached)
+        return self.mismatches.fatal_error(self._candidates())
 
     def _candidates(self) -> Sequence[str]:
         """Return the endpoints that could serve the client: not advertised addresses that have only ever failed."""

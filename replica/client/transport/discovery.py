@@ -14,7 +14,7 @@ the leader, so a client with fewer seeds than members also probes once, to know 
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final, Protocol
 
 from replica.client.errors import NotCommitted, WrongCluster
@@ -64,6 +64,17 @@ class MismatchTracker:
 
     def __init__(self) -> None:
         self._found: dict[str, tuple[type[NotCommitted], str]] = {}
+        self._down: set[str] = set()
+        """The endpoints that could not be reached since the client was last served."""
+        self._is_served = False
+
+    def disconnected(self, endpoint: str, *, failed: bool) -> None:
+        """Record the end of an attempt. The loss of a stream that has served does not show that its replica is down."""
+        if failed and not self._is_served:
+            self._down.add(endpoint)
+        else:
+            self._down.discard(endpoint)
+        self._is_served = False
 
     def add(self, endpoint: str, kind: type[NotCommitted], reason: str) -> None:
         """Record a permanent rejection by ``endpoint``."""
@@ -72,16 +83,18 @@ class MismatchTracker:
     def clear(self) -> None:
         """Reset after a replica has served the client."""
         self._found.clear()
+        self._down.clear()
+        self._is_served = True
 
-    def fatal_error(self, known: Sequence[str], unreached: Container[str]) -> NotCommitted | None:
+    def fatal_error(self, known: Sequence[str]) -> NotCommitted | None:
         """Return an error if a majority of the ``known`` endpoints rejects the client, and no other can serve it.
 
-        Token files may differ, so one replica may accept what the others reject: each is tried, unless it is among the
-        ``unreached``. If a majority belongs to another cluster, the others do not matter.
+        Token files may differ, so one replica may accept what the others reject: each must have rejected the client,
+        or be down. If a majority belongs to another cluster, the others do not matter.
         """
         rejections = [self._found[endpoint] for endpoint in known if endpoint in self._found]
         foreign = [found for found in rejections if found[0] is WrongCluster]
-        all_tried = all(endpoint in self._found or endpoint in unreached for endpoint in known)
+        all_tried = all(endpoint in self._found or endpoint in self._down for endpoint in known)
         if 2 * len(rejections if all_tried else foreign) <= len(known):
             return None
         kind, reason = (foreign or rejections)[-1]
