@@ -74,9 +74,14 @@ def crawl(
 
 
 class Members:
-    """Membership client for the cluster at ``endpoints``."""
+    """Membership client for the cluster at ``endpoints``.
 
-    def __init__(self, endpoints: Sequence[str], access: admin.Access = admin.OPEN) -> None:
+    ``newcomer`` is the client address of a joining replica, which may be that of the member it replaces. Until it has
+    the cluster's users and tokens, it may reject the caller's credential, and then counts as not responding.
+    """
+
+    def __init__(self, endpoints: Sequence[str], access: admin.Access = admin.OPEN, *, newcomer: str = "") -> None:
+        self._newcomer = newcomer
         self._endpoints = list(dict.fromkeys(endpoints))
         self._access = access
         self._last_seen: dict[str, str] = {}
@@ -99,9 +104,9 @@ class Members:
         try:
             return admin.status(endpoint, timeout_s=STATUS_TIMEOUT_S, access=self._access)
         except admin.AdminError as error:
-            if not error.unreachable:
-                raise
-            return None
+            if error.unreachable or (error.unauthenticated and endpoint == self._newcomer):
+                return None
+            raise
 
     def current(self) -> admin_pb2.StatusReply:
         """Return a member's status with the latest known epoch. Raises `AdminError`."""

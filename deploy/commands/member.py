@@ -105,7 +105,7 @@ def replace(
         request = _request(target, client, peer, new, chosen, wait_s=timeout_s if wait else 0.0)
         request.force = force
         request.remove = old
-        endpoints = _change(target.members(), request, timeout_s)
+        endpoints = _change(target.members(newcomer=client), request, timeout_s)
         click.echo(f"replica {request.add} has replaced replica {old}, which stops by itself")
         _print_endpoints(endpoints)
         return
@@ -164,7 +164,7 @@ def add(
         request = _request(target, client, peer, new, chosen, wait_s=timeout_s if wait else 0.0)
         request.force = force
         request.region, request.zone = region, zone
-        endpoints = _change(target.members(), request, timeout_s)
+        endpoints = _change(target.members(newcomer=client), request, timeout_s)
         click.echo(f"replica {request.add} is a member; there are {len(endpoints)}")
         _print_endpoints(endpoints)
         return
@@ -355,11 +355,12 @@ def _request(
 
 def _identify_newcomer(target: ClusterTarget, client: str, peer: str, new: int | None, wait_s: float) -> int:
     """Return the id of the new replica at ``client``."""
-    present = target.members().current()
+    members = target.members(newcomer=client)
+    present = members.current()
     newcomer = _await_newcomer(target, client, peer, new, wait_s)
     if newcomer is None:
         # A wrong id changes nothing: the leader adds only a replica that has caught up under this id and cluster name.
-        new = new or admin.settings(target.members().coordinator()[1], access=target.access).unused_replica
+        new = new or admin.settings(members.coordinator()[1], access=target.access).unused_replica
         note = f"The replica at {client} does not know your credential yet, so its id is assumed to be {new}."
         click.echo(printable(note), err=True)
         return new
@@ -384,16 +385,16 @@ def _await_newcomer(
     Waiting is opt-in, because a script may start the replica only after the failure has given it the command.
     """
     deadline = time.monotonic() + wait_s
-    command = ""
+    members, command = target.members(newcomer=client), ""
     while True:
         try:
             # Behind NAT the address to advertise is not reachable: the replica may be among the endpoints instead.
-            return admin.status(target.members().address_of(new, client) if new else client, access=target.access)
+            return admin.status(members.address_of(new, client) if new else client, access=target.access)
         except admin.AdminError as error:
             if error.unauthenticated:
                 return None
             first = not command
-            command = command or describe_join(target.members(), target.access, client=client, peer=peer, replica=new)
+            command = command or describe_join(members, target.access, client=client, peer=peer, replica=new)
             if not error.unreachable or time.monotonic() >= deadline:
                 raise click.ClickException(f"{error}; start it first, {command}") from None
             if first:

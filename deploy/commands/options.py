@@ -107,10 +107,10 @@ class ClusterTarget(msgspec.Struct, frozen=True, kw_only=True):
             )
         return open_cluster(self.folder)
 
-    def members(self) -> Members:
-        """Return a membership client for the cluster."""
+    def members(self, *, newcomer: str = "") -> Members:
+        """Return a membership client for the cluster. See `Members` for ``newcomer``."""
         if self.endpoints:
-            return Members(self.endpoints, self.access)
+            return Members(self.endpoints, self.access, newcomer=newcomer)
         found = self.cluster()
         return Members(found.endpoints, found.access)
 

@@ -185,10 +185,16 @@ def _write(
 
         return back_up_directory(destination, data)
     from replica.backup.online import take_backup
+    from replica.client import PermissionDenied
 
     require_local_store(connection["endpoints"])
     with open_store(**connection) as store:
-        return take_backup(destination, store, revision=revision, quorum=quorum, record=record, base=base)
+        try:
+            return take_backup(destination, store, revision=revision, quorum=quorum, record=record, base=base)
+        except PermissionDenied:
+            raise PermissionDenied(
+                "a backup reads all keys, and this user or token may not; `synod md backup` saves one team's store"
+            ) from None
 
 
 def _print_summary(file: Path | None, summary: BackupSummary, *, as_json: bool, err: bool) -> None:

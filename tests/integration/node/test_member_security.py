@@ -109,3 +109,30 @@ async def test_a_wrong_token_is_not_reported_as_an_outage_while_a_replica_is_dow
         async with connect_async(endpoints, token="wrong", timeout_s=10) as store:
             with pytest.raises(Unauthenticated):
                 await store.get("key")
+
+
+async def test_a_token_of_the_cluster_replaces_a_member_at_the_same_addresses(tmp_path, tokens, monkeypatch):
+    async with nodes(tmp_path, security__tokens=tokens) as cluster:
+        await cluster.start()
+        await cluster.ready()
+        monkeypatch.setenv("SYNOD_ENDPOINTS", url_of(cluster))
+        monkeypatch.setenv("SYNOD_TOKEN", (await synod("token", "--name", "ada", "--role", "admin")).stdout.strip())
+        await cluster.stop(3)
+        peer, client = cluster.members[3]
+        replace = ("member", "replace", "3", "--peer", peer, "--client", client)
+        await start_from(cluster, shlex.split((await synod(*replace, status=1)).stderr.partition("synod serve ")[2]))
+        for _ in range(2):
+            assert "replica 4 has replaced replica 3" in (await synod(*replace, "--timeout", "20")).stdout
+
+
+async def test_a_backup_with_a_token_for_some_keys_says_what_it_needs(tmp_path, tokens, monkeypatch):
+    async with nodes(tmp_path, 1, security__tokens=tokens) as cluster:
+        await cluster.start()
+        await cluster.ready()
+        monkeypatch.setenv("SYNOD_ENDPOINTS", url_of(cluster))
+        await synod("team", "add", "vision")
+        for role in ("read", "write"):
+            token = (await synod("token", "--name", role, "--role", role, "--prefix", "teams/vision/")).stdout.strip()
+            for options in ((), ("--all",)):
+                refused = await synod("backup", f"{role}{len(options)}", f"--token={token}", *options, status=5)
+                assert "a backup reads all keys" in refused.stderr
