@@ -6,6 +6,7 @@ for those of a sentence.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import Final
 
@@ -29,7 +30,7 @@ def display_name(deployment: Deployment) -> str:
     """Return the label with its settings in parentheses. A label that lists anything else is the user's, and stays."""
     label = deployment.label.removesuffix(SIMULATED)
     name, *parts = label.split(", ")
-    settings = [part.split(" ", 1) for part in parts]
+    settings = [re.split(" = | ", part, maxsplit=1) for part in parts]
     known = {*deployment.options, *ClusterShape.__struct_fields__}
     if not settings or not all(len(setting) == 2 and setting[0] in known for setting in settings):
         return deployment.label

@@ -5,6 +5,7 @@ import io
 import re
 import shlex
 
+import msgspec
 import pytest
 from click.testing import CliRunner
 from rich.console import Console
@@ -16,6 +17,7 @@ from bench.report.brief import print_brief
 from bench.report.headlines import headline, report_title
 from bench.report.plot_selection import palette_of
 from bench.report.table_export import rows_of
+from bench.report.target_names import display_name
 from bench.results import FaultEvent, RunVerdict, Summary, read_results
 from bench.runs.fault_impact import measure_impacts
 from tests.unit.bench.result_fixtures import conflict, failed, resources, run_result, write_results
@@ -308,3 +310,8 @@ def test_a_fault_without_effect_says_so(said):
     assert said([run]) == "a had no operation delayed or failed (longest wait 40 ms)."
     other = run_result("x", "b", faults=KILL, impacts=[impact_of([(1.0, 1.01), (4.0, 6.0)])])
     assert said([run, other]).endswith("against 50% of operations delayed or failed (longest wait 2.0 s) for b.")
+
+
+def test_a_label_that_has_equals_signs_gets_no_further_ones():
+    deployment = run_result("x", "fpaxos, q1 = 4, q2 = 2").deployment
+    assert display_name(msgspec.structs.replace(deployment, options={"q1": 4, "q2": 2})) == "fpaxos (q1=4, q2=2)"
