@@ -95,6 +95,8 @@ def check_history(
     except HistoryError as error:
         raise click.UsageError(f"{path}: {error}") from None
     elapsed = time.monotonic() - started
+    if not history.operations:
+        click.echo(printable(f"warning: {path} has no operations, so nothing was checked"), err=True)
     if html is not None:
         try:
             html.write_text(draw_report(history, report), encoding="utf-8")

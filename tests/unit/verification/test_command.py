@@ -118,3 +118,11 @@ def test_revisions_guide_the_search_among_keys_that_transactions_connect(tmp_pat
 def test_a_history_in_edn_is_refused_as_such(run, start):
     result = run(content=start.encode() + b"{:process 0, :type :invoke, :f :read, :value nil}")
     assert (result.exit_code, "Jepsen's EDN" in result.output) == (2, True)
+
+
+@pytest.mark.parametrize("arguments", [(), ("--json",)])
+def test_a_history_without_operations_gets_a_warning(run, tmp_path, arguments):
+    assert not run(*arguments).stderr
+    header = (tmp_path / "history.jsonl").read_bytes().splitlines(keepends=True)[0]
+    result = run(*arguments, content=header + b'{"type":"end","events":0}\n')
+    assert (result.exit_code, "has no operations" in result.stderr) == (0, True)
