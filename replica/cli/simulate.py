@@ -139,6 +139,9 @@ def simulate(
                 raise click.UsageError(f"{use} one run: name it with --replay SEED or --plan FILE")
         _sweep(settings, seeds, jobs, scheduler, as_json=as_json)
         return
+    for name in filter(_is_given, ("seeds", "jobs")):
+        click.echo(f"warning: --{name} has no effect, because --replay and --plan make a single run", err=True)
+    settings = msgspec.structs.replace(settings, plan_file=str(plan_file or ""))
     seed, plan = replay or 0, None
     if shrink:
         if plan_file is not None:
@@ -239,6 +242,7 @@ class RunSettings(msgspec.Struct, frozen=True, kw_only=True):
     faults: str
     operations: int
     options: dict[str, Any]
+    plan_file: str = ""
 
     def spec(self) -> ProtocolSpec:
         """Return the protocol with its planted bugs."""
@@ -275,6 +279,7 @@ class RunSettings(msgspec.Struct, frozen=True, kw_only=True):
                 *("--protocol", self.protocol),
                 *(part for bug in self.bugs for part in ("--bug", bug)),
                 *(("--witness", self.checker) if self.checker is not None else ()),
+                *(("--plan", self.plan_file) if self.plan_file else ()),
             ],
             **details,
         )

@@ -90,7 +90,7 @@ def replay_command(
     """Return the command that replays a run, or the Python call if no command can.
 
     ``checker`` is the invariant checker's name: None for the default, empty if it has no name. ``named`` holds the
-    arguments that select the protocol and the checker, if the caller knows them.
+    arguments that select the protocol, the checker and the plan's file, if the caller knows them.
     """
     names = list(named) if named is not None else protocol_arguments(spec)
     checker = None if named is not None else checker
@@ -102,6 +102,8 @@ def replay_command(
     command = ["synod", "simulate", *names, "--replicas", str(replicas)]
     command += [part for name in _disabled_guarantees(controls) for part in ("--without", name)]
     command += ["--witness", checker] if checker else []
+    if planned and "--plan" in names:
+        return shlex.join([*command, "--trace"])
     if planned:
         return f"{shlex.join(command)} --plan FILE --trace, with the plan in FILE"
     command += ["--faults", profile, "--operations", str(operations), "--replay", str(seed), "--trace"]

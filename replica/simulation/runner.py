@@ -395,7 +395,7 @@ def run(
         plan: Run this plan instead of the one that the seed generates. It fixes the faults, operations and options.
         readable: Keep a readable trace in `Report.trace`.
         recorder: Receives the clients' history and is closed, even if the run fails.
-        named: The `synod simulate` arguments that select the protocol and the checker; inferred by default.
+        named: The `synod simulate` arguments that select the protocol, checker and plan; inferred by default.
         timeline: Receives the events and the violation, for a diagram. It implies ``readable``.
 
     Raises:

@@ -281,3 +281,17 @@ def test_a_failing_replay_prints_json(synod, monkeypatch):
     (failure,) = json.loads(result.stdout)["failures"]
     assert (result.exit_code, failure["seed"], failure["check"]) == (1, 4, "invariants of the protocol")
     assert "ZeroDivisionError" in failure["text"]
+
+
+def test_the_replay_command_names_the_file_of_the_plan(synod, monkeypatch, tmp_path):
+    monkeypatch.setattr("replica.simulation.runner.Simulation.run", lambda _: 1 / 0)
+    path = tmp_path / "my plan.json"
+    path.write_bytes(msgspec.json.encode(plan_of(3, find_protocol("multipaxos"), 1, "none", operations=5)))
+    failure = synod("--protocol", "multipaxos", "--plan", str(path)).stderr
+    assert f"synod simulate --protocol multipaxos --plan '{path}' --replicas 1 --trace\n" in failure
+
+
+@pytest.mark.parametrize(("option", "value"), [("--seeds", "0:9"), ("--jobs", "2")])
+def test_a_single_run_warns_of_the_options_of_a_sweep(synod, option, value):
+    result = synod("--protocol", "null", "--replicas", "1", "--operations", "5", "--replay", "1", option, value)
+    assert (result.exit_code, f"{option} has no effect" in result.stderr) == (0, True)
