@@ -18,6 +18,7 @@ from typing import Any, NoReturn
 
 import click
 import msgspec
+from click.core import ParameterSource
 from rich.console import Console
 
 from bench import results
@@ -256,6 +257,7 @@ def suite_command(name: str, only: tuple[str, ...], folder: Path | None, **optio
         applicability.require_effect(suite, options, declared)
     except SuiteError as error:
         raise click.UsageError(str(error)) from None
+    _warn_of_overridden_options(suite, declared)
     _run(suite, folder, options)
 
 
@@ -331,11 +333,19 @@ def run_command(folder: Path | None, **options: Any) -> None:
         applicability.require_effect(suite, options)
     except SuiteError as error:
         raise click.UsageError(str(error)) from None
+    _warn_of_overridden_options(suite)
     if options["endpoints"] is None:
         _run(suite, folder, options)
     directory = folder or default_directory(suite.name)
     with running_cluster(suite, directory, options) as (suite, credentials):
         _run(suite, directory, options, credentials)
+
+
+def _warn_of_overridden_options(suite: Suite, declared: Sequence[TargetEntry] = ()) -> None:
+    context = click.get_current_context()
+    given = [name for name in context.params if context.get_parameter_source(name) is ParameterSource.COMMANDLINE]
+    for warning in applicability.option_warnings(suite, given, declared):
+        click.echo(f"warning: {warning}", err=True)
 
 
 def _suite_from_options(options: dict[str, Any]) -> Suite:

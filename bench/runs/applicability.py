@@ -1,4 +1,4 @@
-"""Refuses settings and options that would have no effect on a benchmark.
+"""Refuses, or warns of, settings and options that would have no effect on a benchmark.
 
 An experiment's tuning, such as ``batch_max``, is for those of its targets that have the setting, so that one experiment
 can compare a tuned Synod with etcd. Its conditions, such as the topology, hold for all targets (`Target.refusal`).
@@ -6,7 +6,7 @@ can compare a tuned Synod with etcd. Its conditions, such as the topology, hold 
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any
 
 from bench.suites.config import ClusterShape, Experiment, Suite, SuiteError, TargetEntry
@@ -58,6 +58,40 @@ def require_one_topology(suite: Suite) -> None:
                 f"--topology: experiment {experiment.name} sets the topology by point or by target: "
                 "select others with --only, or edit the suite"
             )
+
+
+def option_warnings(suite: Suite, given: Collection[str], declared: Sequence[TargetEntry] = ()) -> Iterator[str]:
+    """Yield a warning for each option that another one, or the suite, overrides.
+
+    ``given`` are the parameters on the command line. These are no errors, because releases have accepted them.
+    """
+    if "arrivals" in given and "rate" not in given:
+        yield "--arrivals has no effect without --rate"
+    if "batch_max" in given and "no_batching" in given:
+        yield "--batch-max has no effect with --no-batching"
+    load = "rate" if "rate" in given else "in_flight"
+    if "saturate" in given and load in given:
+        yield f"--saturate chooses the loads, and ignores the values of --{load.replace('_', '-')}"
+    if "protocols" in given:
+        if any(entry.target == "gateway" for entry in suite.targets):
+            yield "--protocol does not apply to the target gateway: set its protocol under [[targets]] in a suite file"
+        if "targets" not in given and {entry.target for entry in declared} & {"synod", "simulated"} == {"simulated"}:
+            yield "--protocol runs real processes, although the suite's targets are simulated: add --target simulated"
+    for experiment in suite.experiments:
+        yield from _overridden_options(experiment, _targets_of(experiment, suite.targets), given)
+
+
+def _overridden_options(
+    experiment: Experiment, entries: Sequence[TargetEntry], given: Collection[str]
+) -> Iterator[str]:
+    axis = experiment.sweep.axis if experiment.sweep else ""
+    for name in sorted(given):
+        overridden = f"--{name.replace('_', '-')} is overridden in experiment {experiment.name}"
+        # `bench run` expresses --rate and --in-flight as a sweep.
+        if name not in {"rate", "in_flight"} and axis.split(".")[:2] in (["cluster", name], ["load", name]):
+            yield f"{overridden} by its sweep"
+        elif any(name in entry.cluster for entry in entries):
+            yield f"{overridden} by a target's cluster.{name}"
 
 
 def _targets_of(experiment: Experiment, entries: Sequence[TargetEntry]) -> list[TargetEntry]:

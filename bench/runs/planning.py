@@ -498,7 +498,7 @@ def _override(struct: T, changes: Mapping[str, Any], root: str) -> T:
     try:
         return msgspec.convert(table, type(struct))
     except msgspec.ValidationError as error:
-        raise SuiteError(format_validation_error(error, root)) from None
+        raise SuiteError(format_validation_error(error, root, type(struct))) from None
 
 
 def _identifier(experiment: str, label: str, value: Scalar, repetition: int) -> str:

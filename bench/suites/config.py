@@ -320,7 +320,7 @@ def parse_suite(table: Mapping[str, Any]) -> Suite:
     try:
         suite = msgspec.convert(table, Suite)
     except msgspec.ValidationError as error:
-        raise SuiteError(format_validation_error(error, "suite")) from None
+        raise SuiteError(format_validation_error(error, "suite", Suite)) from None
     _validate(suite)
     return suite
 

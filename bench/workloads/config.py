@@ -37,6 +37,7 @@ from pathlib import Path
 from typing import Any, Final, Literal, TypeAlias, get_args
 
 import msgspec
+from msgspec import inspect
 
 from bench.workloads.calls import Call, call_shares
 from replica.files.textfiles import TextFileError, is_toml_name, read_toml
@@ -288,7 +289,7 @@ def parse_workload(table: Mapping[str, Any], changes: Mapping[str, Any] | None =
     try:
         workload = msgspec.convert(merged, Workload)
     except msgspec.ValidationError as error:
-        raise WorkloadError(format_validation_error(error, "workload")) from None
+        raise WorkloadError(format_validation_error(error, "workload", Workload)) from None
     _validate(workload)
     return workload
 
@@ -303,13 +304,39 @@ def _insert(target: dict[str, Any], path: str, value: Any) -> None:
     target[name] = value
 
 
-def format_validation_error(error: msgspec.ValidationError, root: str) -> str:
-    """Rewrite msgspec's "Expected `int`, got `str` - at `$.value.bytes`" to start with the path."""
+def format_validation_error(error: msgspec.ValidationError, root: str, schema: type | None = None) -> str:
+    """Rewrite msgspec's "Expected `int`, got `str` - at `$.value.bytes`" to start with the path.
+
+    ``schema`` is the type that was being converted. With it, the message for an unknown field lists the valid ones.
+    """
     message, _, path = str(error).partition(" - at `")
     # An invalid key is reported at "key` in `$.mix".
     where = path.removeprefix("key` in `").removesuffix("`").removeprefix("$").removeprefix(".").replace("[...]", "")
     message = message.replace("`", "")
+    is_unknown = message.startswith("Object contains unknown field")
+    if is_unknown and schema is not None and (known := _fields_at(schema, where)):
+        message += f" (available: {', '.join(known)})"
     return f"{root}.{where}: {message[:1].lower()}{message[1:]}" if where else f"{root}: {message}"
+
+
+def _fields_at(schema: type, path: str) -> list[str]:
+    """Return the fields of the table at a path such as ``experiments[0].load``."""
+    fields = _fields_of(inspect.type_info(schema))
+    for part in filter(None, path.split(".")):
+        name = part.partition("[")[0]
+        fields = _fields_of(fields[name]) if name in fields else {}
+    return list(fields)
+
+
+def _fields_of(kind: inspect.Type) -> dict[str, inspect.Type]:
+    """Return the fields of a struct, which may be optional or the item of a list."""
+    if isinstance(kind, inspect.StructType):
+        return {field.encode_name: field.type for field in kind.fields}
+    if isinstance(kind, inspect.CollectionType):
+        return _fields_of(kind.item_type)
+    if isinstance(kind, inspect.UnionType):
+        return {name: field for member in kind.types for name, field in _fields_of(member).items()}
+    return {}
 
 
 # ------------------------------------------------------------------------------------------------------- validation

@@ -6,7 +6,7 @@ from click.testing import CliRunner
 from bench import cli
 from bench.runs.planning import plan_suite
 from bench.runs.runner import _load_warnings
-from bench.suites.config import available_suites, load_suite, parse_suite
+from bench.suites.config import SuiteError, available_suites, load_suite, parse_suite
 from deploy.emulation.topology import TopologyError, load_topology
 
 TOPOLOGY = '[regions]\nnames = ["a", "b.c"]\n[round_trip_ms]\na.b.c = 64\n'
@@ -166,3 +166,46 @@ def test_protocol_files_of_the_same_name_are_labelled_with_their_paths(bench, tm
     suite = bench("run --target simulated --protocol v1/mine.py:PROTOCOL,v2/mine.py:PROTOCOL,raft --repetitions 1")
     labels = [plan.label for plan in plan_suite(suite).plans]
     assert labels == ["v1/mine, simulated", "v2/mine, simulated", "raft, simulated"]
+
+
+@pytest.mark.parametrize(
+    ("command", "warning"),
+    [
+        ("run --arrivals constant", "--arrivals has no effect without --rate"),
+        ("run --no-batching --batch-max 8", "--batch-max has no effect with --no-batching"),
+        ("run --saturate --in-flight 8", "--saturate chooses the loads, and ignores the values of --in-flight"),
+        ("run --saturate --rate 5000", "--saturate chooses the loads, and ignores the values of --rate"),
+        ("run --target gateway --protocol raft", "--protocol does not apply to the target gateway"),
+        ("suite s.toml --protocol raft", "--protocol runs real processes"),
+        ("suite s.toml --leader ohio", "--leader is overridden in experiment e by a target's cluster.leader"),
+        ("suite s.toml --seconds 2", "--seconds is overridden in experiment e by its sweep"),
+        ("suite s.toml --protocol raft --target simulated", ""),
+        ("suite wan --protocol raft --leader ohio --seconds 2", ""),
+        ("run --target etcd --protocol raft --rate 5 --arrivals constant --batch-max 8", ""),
+        ("run --saturate --no-batching", ""),
+    ],
+)
+def test_an_option_that_another_setting_overrides_gets_a_warning(monkeypatch, tmp_path, command, warning):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(cli, "execute", lambda *_, **__: 0)
+    (tmp_path / "s.toml").write_text("""
+        targets = [{ target = "simulated", protocol = "raft", cluster = { leader = "virginia" } }]
+        experiments = [{ name = "e", sweep = { axis = "load.seconds", values = [1.0] } }]
+    """)
+    result = CliRunner().invoke(cli.bench, command)
+    assert result.exit_code == 0
+    assert result.stderr.startswith(f"warning: {warning}") if warning else not result.stderr
+
+
+@pytest.mark.parametrize(
+    ("target", "experiment", "known"),
+    [
+        ({"options": {}}, {}, "target, protocol, label, cluster"),
+        ({"cluster": {"replica": 3}}, {}, "replicas, topology"),
+        ({}, {"load": {"saturation": {"start": 1}}}, "first, factor"),
+        ({}, {"changes": {"value.size": 1}}, "kind, bytes"),
+    ],
+)
+def test_an_unknown_field_is_refused_with_the_valid_ones(target, experiment, known):
+    with pytest.raises(SuiteError, match=rf"unknown field \w+ \(available: {known}"):
+        plan_suite(parse_suite({"targets": [target], "experiments": [{"name": "e", **experiment}]}))
