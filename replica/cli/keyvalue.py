@@ -112,22 +112,22 @@ def get(key: str, revision: int, consistency: Any, as_json: bool, **connection: 
 @_key
 @click.option("--prefix", is_flag=True, help="Remove every key that begins with KEY.")
 @_if_revision
-@click.option("--yes", is_flag=True, help="Do not ask before removing all keys.")
 @connection_options
-def delete(
-    key: str, prefix: bool, if_revision: int | None, as_json: bool, *, yes: bool = False, **connection: Any
-) -> None:
-    """Remove KEY. An empty prefix selects all keys, so on a terminal the command asks first."""
+def delete(key: str, prefix: bool, if_revision: int | None, as_json: bool, **connection: Any) -> None:
+    """Remove KEY. An empty prefix selects all keys."""
     from replica.cli.encoding import escape_bytes, from_argument, result
 
     if prefix and if_revision is not None:
         raise click.UsageError("--if-revision applies to one key, and cannot be combined with --prefix")
     name = from_argument(key)
-    is_interactive = not as_json and all(stream and stream.isatty() for stream in (sys.stdin, sys.stdout, sys.stderr))
-    if prefix and not name and is_interactive and not yes:
-        click.confirm("The prefix is empty. Remove ALL keys, including those of runs and models?", abort=True, err=True)
     with exit_on_error(as_json=as_json), open_store(**connection) as store:
         deleted = store.delete_range(name) if prefix else store.delete(name, if_revision=if_revision)
+    if prefix and not name and deleted.count:  # often an unset shell variable
+        click.echo(
+            "warning: the prefix was empty, so all keys were removed; if that was a mistake, save them before the "
+            f"next compaction: synod backup FILE --revision {deleted.revision - 1}",
+            err=True,
+        )
     if as_json:
         click.echo(json.dumps(result(deleted)))
     elif deleted.count:

@@ -271,18 +271,15 @@ def test_a_document_is_read_in_any_common_encoding(synod, tmp_path):
     assert "save it as UTF-8" in result.stderr
 
 
-def test_deleting_all_keys_asks_only_on_a_terminal(synod, monkeypatch):
-    synod("put", "key", "x")
-    assert synod("delete", "--prefix", "").stdout == "removed 1\n"
-    monkeypatch.setattr("click.testing._NamedTextIOWrapper.isatty", lambda _self: True)
+def test_deleting_all_keys_says_how_to_save_them(synod, tmp_path):
+    store = ("--endpoints", f"file:{tmp_path / 'store'}")
     for key in ("a", "b", "c"):
-        synod("put", key, "x")
-    assert synod("delete", "--prefix", "", stdin="n\n").exit_code == 1
-    assert synod("delete", "--prefix", "a").stdout == "removed 1\n"
-    assert synod("delete", "--prefix", "", stdin="y\n").stdout.endswith("removed 2\n")
-    for option in ("--yes", "--json"):
-        synod("put", "key", "x")
-        assert synod("delete", "--prefix", "", option).exit_code == 0
+        synod("put", key, "x", *store)
+    assert synod("delete", "--prefix", "a", *store).stderr == ""
+    result = synod("delete", "--prefix", "", *store)
+    assert (result.exit_code, result.stdout) == (0, "removed 2\n")
+    advice = result.stderr.partition(": synod ")[2].replace("FILE", str(tmp_path / "rescue.backup"))
+    assert "2 keys" in synod(*advice.split(), *store).stdout
 
 
 def test_top_takes_its_endpoints_from_a_file(synod, served, tmp_path):
