@@ -19,7 +19,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from replica.datasets.detection.context import Cells
-from replica.datasets.detection.notation import Notation, is_unordered
+from replica.datasets.detection.notation import Notation, find_unordered, parse_time
 from replica.datasets.detection.table import Bits, Floats, Table, TableError, position
 from replica.datasets.detection.values import is_missing
 
@@ -123,49 +123,86 @@ def parse(lines: Iterable[str], names: Sequence[str]) -> tuple[Constraint, ...]:
     return tuple(found)
 
 
-def normalizer(table: Table, predicate: Predicate) -> Callable[[str], str] | None:
-    """Return the function that makes a predicate's operands comparable, or None to compare them as they are.
+def normalizers(table: Table, predicate: Predicate) -> list[Callable[[str], str]]:
+    """Return for each operand the function that makes it comparable, or no functions to compare them as they are.
 
     Equality is that of the text within one column, and if a column has two spellings of a value, such as the versions
     3.1 and 3.10.
     """
     is_equality = predicate.name in {"EQ", "IQ"}
     if is_equality and predicate.left.column == predicate.right.column:
-        return None
-    columns = _column_values(table, predicate)
-    notation = Notation.infer((value for values in columns for value in values), table.decimal)
+        return []
+    operands = operand_values(table, predicate)
+    notations = _infer_notations(table, predicate)
     if not is_equality:
-        return notation.sort_key
-    is_lossless = all(len(set(map(notation.normalize, values))) == len(values) for values in columns)
-    return notation.normalize if is_lossless else None
+        return [each.sort_key for each in notations]
+    for notation, values in zip(notations, operands, strict=True):
+        if len(set(map(notation.normalize, values))) < len(values):
+            return []
+    return [each.normalize for each in notations]
 
 
 def warn_of_guesses(table: Table, constraint: Constraint) -> None:
     """Log a warning if a constraint orders values that are ambiguous, or that are compared as text despite digits."""
     log = logging.getLogger("synod.datasets")
     for predicate in (each for each in constraint.predicates if each.name not in {"EQ", "IQ"}):
-        values = [value for each in _column_values(table, predicate) for value in each]
-        notation = Notation.infer(values, table.decimal)
-        values += [each.constant for each in (predicate.left, predicate.right) if each.column < 0]
-        if ambiguous := next(filter(notation.is_ambiguous, values), None):
+        values: list[str] = []
+        keys: list[str] = []
+        guesses: list[int] = []
+        operands, notations = (predicate.left, predicate.right), _infer_notations(table, predicate)
+        for operand, texts, notation in zip(operands, operand_values(table, predicate), notations, strict=True):
+            for value in texts:
+                key = notation.sort_key(value)
+                is_guess = notation.is_ambiguous(value)
+                if operand.column < 0 and re.fullmatch(r"[+-]?\d+\.\d+", value):  # typed with a decimal point?
+                    is_guess = float(key) != float(value)
+                if is_guess:
+                    guesses.append(len(keys))
+                values.append(value)
+                keys.append(key)
+        if guesses:
             log.warning(
                 "in the constraint %s, %r is ambiguous, and is read as %s. If that is wrong, set the option decimal "
-                "(--decimal), or write dates as YYYY-MM-DD",
+                "(--decimal), write a constant with its column's decimal mark, or write dates as YYYY-MM-DD",
                 constraint.text,
-                ambiguous,
-                notation.sort_key(ambiguous),
+                values[guesses[0]],
+                keys[guesses[0]],
             )
-        if unordered := next((value for value in values if is_unordered(notation.sort_key(value))), None):
+        if (unordered := find_unordered(keys)) is not None:
             log.warning(
                 "in the constraint %s, %r is compared as text, because it is not a plain number or date. The rows "
                 "that are reported may be wrong",
                 constraint.text,
-                unordered,
+                values[unordered],
             )
 
 
-def _column_values(table: Table, predicate: Predicate) -> list[tuple[str, ...]]:
-    return [table.columns[each.column].values for each in (predicate.left, predicate.right) if each.column >= 0]
+def operand_values(table: Table, predicate: Predicate) -> list[tuple[str, ...]]:
+    """Return the distinct values of each of a predicate's operands."""
+    operands = predicate.left, predicate.right
+    return [table.columns[each.column].values if each.column >= 0 else (each.constant,) for each in operands]
+
+
+def _infer_notations(table: Table, predicate: Predicate) -> list[Notation]:
+    """Return each operand's notation. A constant, or a column that does not show its own, has that of the other."""
+    left, right = (
+        Notation.infer(table.columns[each.column].values if each.column >= 0 else ())
+        for each in (predicate.left, predicate.right)
+    )
+    in_utc = all(map(_has_zones, operand_values(table, predicate)))
+    return [
+        Notation(
+            own.decimal or other.decimal or table.decimal,
+            other.day_first if own.day_first is None else own.day_first,
+            in_utc,
+        )
+        for own, other in ((left, right), (right, left))
+    ]
+
+
+def _has_zones(values: Sequence[str]) -> bool:
+    first = next(filter(None, map(parse_time, values)), None)
+    return first is not None and first.tzinfo is not None
 
 
 def measure(table: Table, constraints: Sequence[Constraint], cells: Cells) -> Floats:
@@ -241,8 +278,8 @@ def _violation_rates(table: Table, constraint: Constraint, cells: Cells) -> Floa
 
 def _compare(table: Table, predicate: Predicate, left: Objects, right: Objects) -> Bits:
     name = predicate.name
-    if normalize := normalizer(table, predicate):
-        left, right = map(np.frompyfunc(functools.cache(normalize), 1, 1), (left, right))
+    if functions := [np.frompyfunc(functools.cache(each), 1, 1) for each in normalizers(table, predicate)]:
+        left, right = functions[0](left), functions[1](right)
     if name == "EQ":
         return np.asarray(left == right, dtype=bool)
     if name == "IQ":

@@ -9,17 +9,21 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from typing import Final
 
 _NUMBERS: Final = {
-    ".": re.compile(r"([+-]?)([1-9]\d{0,2}(?:[,'\s]\d{3})+|\d+)(?:\.(\d+))?"),
-    ",": re.compile(r"([+-]?)([1-9]\d{0,2}(?:[.'\s]\d{3})+|\d+)(?:,(\d+))?"),
+    ".": re.compile(r"([+\u2212-]?)([1-9]\d{0,2}(?:[,'\s]\d{3})+|\d+)(?:\.(\d+))?"),
+    ",": re.compile(r"([+\u2212-]?)([1-9]\d{0,2}(?:[.'\s]\d{3})+|\d+)(?:,(\d+))?"),
 }
 """By decimal mark: the sign, the whole part and the fraction."""
 _UNIT: Final = re.compile(r"\s?[%$\u20ac\u00a3\u00a5]\s?")
 _DATE: Final = re.compile(r"(?i)(\d\d?)([./-])(\d\d?)\2(\d{4})(?:,? (\d\d?):(\d\d)(:\d\d)?(?:\s?([ap])m)?)?")
+_YEAR_FIRST: Final = re.compile(r"(\d{4})([./-])(\d\d?)\2(\d\d?)([ T]\d\d:.+)?")
+_MONTH: Final = re.compile(r"(?i)(jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)[a-z]*\.?[ -]\d")
 _SORTABLE: Final = re.compile(r"\d{4}[-/]\d\d(?!\d)|\d\d:\d\d(:\d\d)?$")
 """Dates and times whose order is that of their text."""
 MONTHS: Final = 12
@@ -27,22 +31,23 @@ MONTHS: Final = 12
 
 @dataclass(frozen=True, slots=True)
 class Notation:
-    """How some columns write numbers and dates. An empty field means that their values do not show it."""
+    """How a column writes numbers and dates. An empty field means that its values do not show it."""
 
     decimal: str = ""
     day_first: bool | None = None
+    in_utc: bool = False
+    """Whether times with a zone are converted to UTC. Otherwise they keep their local time."""
 
     @classmethod
-    def infer(cls, values: Iterable[str], decimal: str = "") -> Notation:
-        """Follow the majority of the values that have only one reading. ``decimal`` is the declared mark, if any."""
+    def infer(cls, values: Iterable[str]) -> Notation:
+        """Follow the majority of the values that have only one reading."""
         marks, orders = Counter[str](), Counter[bool]()
         for value in values:
             bare = _UNIT.sub("", value.strip())
             marks.update(mark for mark, pattern in _NUMBERS.items() if pattern.fullmatch(bare))
             if date := _DATE.fullmatch(value.strip()):
                 orders.update(each for each in (True, False) if int(date[3 if each else 1]) <= MONTHS)
-        if marks["."] != marks[","]:
-            decimal = max(marks, key=marks.__getitem__)
+        decimal = "" if marks["."] == marks[","] else max(marks, key=marks.__getitem__)
         return cls(decimal, None if orders[True] == orders[False] else orders[True] > orders[False])
 
     def normalize(self, value: str) -> str:
@@ -55,9 +60,15 @@ class Notation:
         for mark in (",", ".") if self.decimal == "," else (".", ","):
             if number := _NUMBERS[mark].fullmatch(value):
                 whole, fraction = re.sub(r"\D", "", number[2]), (number[3] or "").rstrip("0")
-                return f"{number[1]}{whole}.{fraction}".removesuffix(".")
+                return f"{number[1]}{whole}.{fraction}".removesuffix(".").replace("\u2212", "-")
         date = _DATE.fullmatch(value)
-        return self._iso_date(date) if date else value
+        time = parse_time(self._iso_date(date) if date else value)
+        if time is None:
+            return self._iso_date(date) if date else value
+        if self.in_utc and time.tzinfo is not None:
+            with suppress(OverflowError):  # the first or last day that Python can represent
+                time = time.astimezone(UTC)
+        return str(time.replace(tzinfo=None)).removesuffix(" 00:00:00")
 
     def sort_key(self, value: str) -> str:
         """Like `normalize`, but also remove the currency or percent sign of a number."""
@@ -86,10 +97,30 @@ class Notation:
         return f"{text} {hour:02}:{date[6]}{date[7] or ':00'}"
 
 
-def is_unordered(key: str) -> bool:
-    """Return True for a sort key such as ``12 oz`` or ``1-Jan-24``, whose order as text is not that of its value."""
+def parse_time(value: str) -> datetime | None:
+    """Parse a date or a time that begins with the year. Return None for anything else."""
+    if found := _YEAR_FIRST.fullmatch(value):
+        with suppress(ValueError):
+            return datetime.fromisoformat(f"{found[1]}-{found[3]:0>2}-{found[4]:0>2}{found[5] or ''}")
+    return None
+
+
+def find_unordered(keys: Sequence[str]) -> int | None:
+    """Return the position of a sort key such as ``12 oz`` or ``Jan 5, 2024``, whose order as text is not its value's.
+
+    A key such as ``EUR 5`` counts only beside numbers or dates. Elsewhere it is a code, which is ordered as text.
+    """
+    texts = {position: key for position, key in enumerate(keys) if not _is_ordered(key)}
+    for position, key in texts.items():
+        is_mixed = len(texts) < len(keys) and any(map(str.isdigit, key))
+        if is_mixed or key.lstrip(" +-.($\u20ac\u00a3\u00a5")[:1].isdigit() or _MONTH.match(key):
+            return position
+    return None
+
+
+def _is_ordered(key: str) -> bool:
     try:
         float(key)
     except ValueError:
-        return key.lstrip(" +-.($\u20ac\u00a3\u00a5")[:1].isdigit() and not _SORTABLE.match(key)
-    return False
+        return bool(_SORTABLE.match(key))
+    return True

@@ -14,7 +14,7 @@ from typing import Final
 
 import numpy as np
 
-from replica.datasets.detection.constraints import Constraint, Operand, Predicate, normalizer
+from replica.datasets.detection.constraints import Constraint, Operand, Predicate, normalizers, operand_values
 from replica.datasets.detection.table import Bits, Floats, Ints, Table
 from replica.datasets.detection.values import is_missing
 
@@ -152,10 +152,9 @@ class _Comparison:
 
     def __init__(self, table: Table, predicate: Predicate) -> None:
         self._table, self._predicate = table, predicate
-        operands = predicate.left, predicate.right
-        texts = [table.columns[each.column].values if each.column >= 0 else (each.constant,) for each in operands]
-        if normalize := normalizer(table, predicate):
-            texts = [tuple(map(normalize, each)) for each in texts]
+        texts = operand_values(table, predicate)
+        for side, normalize in enumerate(normalizers(table, predicate)):
+            texts[side] = tuple(map(normalize, texts[side]))
         ranks = {text: rank for rank, text in enumerate(sorted({*texts[0], *texts[1]}))}
         self._ranks = [np.array([ranks[text] for text in each]) for each in texts]
         self._is_present = [_are_present(each) for each in texts]

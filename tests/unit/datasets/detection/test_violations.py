@@ -97,6 +97,13 @@ def test_a_placeholder_among_words_is_a_value_in_a_dependency():
         (["1/2/2024", "12/31/2024", "3/4/2024"], "GT(t1.a,'4/1/2024')", (1,)),
         (["1/2/2024", "31/12/2023", "3/1/2024"], "GT(t1.a,'2024-01-15')", (0,)),
         (["1/13/2024 9:05 AM", "1/13/2024 1:05 PM"], "GT(t1.a,'2024-01-13 12:00')", (1,)),
+        (["2024-01-01 00:00:00", "2024-01-02 00:00:00"], "GT(t1.a,'2024-01-01')", (1,)),
+        (["2024-01-01 00:00:00", "2024-01-01 08:00:00"], "EQ(t1.a,'2024-01-01')", (0,)),
+        (["2024-01-01T08:00:00", "2024-01-01T12:00:00"], "GT(t1.a,'2024-01-01 10:00')", (1,)),
+        (["2024-10-27 02:30:00+02:00", "2024-10-27 02:10:00+01:00"], "GT(t1.a,'2024-10-27T01:00Z')", (1,)),
+        (["2024-03-31 00:00:00+01:00", "2024-03-31 00:30:00+01:00"], "GT(t1.a,'2024-03-31')", (1,)),
+        (["2024/01/05", "2024/3/1"], "GT(t1.a,'2024-02-01')", (1,)),
+        (["\u22125", "7"], "LT(t1.a,'0')", (0,)),
         ([90.0, 9.0, None], "EQ(t1.a,'90')", (0,)),
         (["0,20", "2,00"], "IQ(t1.a,'0.2')", (1,)),
         ([True, False], "EQ(t1.a,'true')", (0,)),
@@ -120,6 +127,9 @@ def test_numbers_dates_and_truth_values_are_compared_by_value(cells, text, rows)
         (["12 oz", "8 oz"], "'12 oz' is compared as text"),
         (["1/2/2024", "3/4/2024"], "'1/2/2024' is ambiguous, and is read as 2024-01-02"),
         (["1,200", "950"], "'1,200' is ambiguous, and is read as 1200"),
+        (["Jan 5, 2024", "Feb 1, 2024"], "'Jan 5, 2024' is compared as text"),
+        (["EUR 5", "100"], "'EUR 5' is compared as text"),
+        (["A01", "A02"], None),
         (["2024-01-02", "NA"], None),
         (["1.5", "1.200"], None),
         (["Ann", "Bo"], None),
@@ -128,6 +138,17 @@ def test_numbers_dates_and_truth_values_are_compared_by_value(cells, text, rows)
 def test_an_order_that_rests_on_a_guess_is_reported(cells, warning, caplog):
     Detector({"a": cells}, ["t1&t2&GT(t1.a,t2.a)"])
     assert [warning in message for message in caplog.messages] == [True] * bool(warning)
+
+
+def test_each_column_has_its_own_notation():
+    assert find([(1.125, "3,2", 0), (2.375, "1,5", 0), (0.5, "4,4", 0)], "t1&GT(t1.a,t1.b)").rows == (1,)
+    assert find([("13/02/2024", "02/14/2024", 0), ("04/03/2024", "03/02/2024", 0)], "t1&GT(t1.a,t1.b)").rows == (1,)
+
+
+@pytest.mark.parametrize(("cells", "warnings"), [(["3,2", "1,5"], 1), (["3.2", "1.5"], 0), (["3", "1"], 0)])
+def test_a_constant_whose_point_is_read_as_a_thousands_separator_is_reported(cells, warnings, caplog):
+    Detector({"a": cells}, ["t1&GT(t1.a,'1.250')"])
+    assert ["'1.250' is ambiguous, and is read as 1250" in each for each in caplog.messages] == [True] * warnings
 
 
 def test_the_declared_decimal_mark_decides_an_ambiguous_column(tmp_path):
