@@ -161,7 +161,8 @@ class Case:
             assert value == self.intended[cell] or self.is_same_quantity(cell, value)
         now = {row[0]: number for number, row in enumerate(self.next_rows, 1)}
         for name, column in self.intended.keys() - changed.keys():
-            assert any(f"row {each.get(name)} of {column!r}" in caplog.text for each in (self.numbers, now))
+            numbers = "|".join(str(each.get(name)) for each in (self.numbers, now))
+            assert re.search(rf"rows? (\d+, )*({numbers})(, \d+)* of {re.escape(repr(column))}", caplog.text)
         return len(changed) / len(self.intended)
 
     def is_same_quantity(self, cell, value):
