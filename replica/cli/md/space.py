@@ -143,7 +143,6 @@ def purge(*, ref: str, keep_files: bool, as_json: bool, **connection: Any) -> No
     So does its history, which has the earlier properties.
     """
     from replica.metadata.backend import Backend
-    from replica.metadata.model import RESERVED
     from replica.metadata.space.deleter import default_policy, purge_artifact
 
     async def run(store: AsyncStore) -> Deletion:
@@ -155,9 +154,6 @@ def purge(*, ref: str, keep_files: bool, as_json: bool, **connection: Any) -> No
         target = require_unique(metadata, ref, metadata.lookup(ref))
         report = metadata.store.call(run)
     _print_report(report, as_json=as_json)
-    if any(not name.startswith(RESERVED) for name in (*target.properties, *target.custom)):
-        message = f"{target.label} is purged, but its history keeps its properties; `synod md history` shows them"
-        click.echo(printable(f"warning: {message}"), err=True)
 
 
 @click.command(epilog=EXIT_STATUS_HELP)

@@ -11,7 +11,8 @@ from replica.metadata.arguments import as_int, as_text, id_of, one_of
 from replica.metadata.backend import Backend
 from replica.metadata.errors import InvalidValue, logger, missing_object
 from replica.metadata.metrics.points import validate_metric_name
-from replica.metadata.model import BESTS, AnyObject, Artifact, Best, Kind, Ref
+from replica.metadata.model import BESTS, RESERVED, AnyObject, Artifact, Best, Kind, Ref
+from replica.metadata.objects.file_registry import MANIFEST
 from replica.metadata.space.checkpoints import Retention, select_pruned
 from replica.metadata.space.collector import FileCollector, Policy
 from replica.metadata.space.executor import PlanExecutor, Selector
@@ -168,7 +169,7 @@ class Deleter:
     ) -> Artifact:
         """Clear the URI and properties of an archived artifact or a draft. Its id, name, digest and edges remain.
 
-        Its files are removed as by `delete`.
+        Its files are removed as by `delete`. Its `history` keeps the earlier properties, and a warning says so.
 
         Raises:
             WrongState: it is neither archived nor a draft.
@@ -226,8 +227,26 @@ async def purge_artifact(backend: Backend, ref: Ref, policy: Policy | None) -> t
     with reclaiming():
         before, after = await backend.assets.purge_record(ref)
     report = Deletion(purged={after.id: after.label})
+    _warn_of_history(before)
     await _remove_files(backend, policy, report, [before])
     return after, report
+
+
+def _warn_of_history(purged: Artifact) -> None:
+    """Say what remains of a purged artifact, because a user may purge it to erase personal data."""
+    kept = []
+    if any(not name.startswith(RESERVED) for name in (*purged.properties, *purged.custom)):
+        kept.append("its properties")
+    if MANIFEST in purged.custom and purged.type != f"{RESERVED}model":
+        kept.append("the names of its files and columns")
+    if kept:
+        logger.warning(
+            "%r is purged, but its history keeps %s (`synod md history`). The history of a saved profile, diff or "
+            "check keeps values from the data. Compaction does not remove a history: to erase it, restore a new "
+            "`synod md backup` into an empty store, and destroy this store and the older backups",
+            purged.label,
+            " and ".join(kept),
+        )
 
 
 async def _remove_files(backend: Backend, policy: Policy | None, report: Deletion, deleted: Sequence[Artifact]) -> None:

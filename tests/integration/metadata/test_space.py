@@ -29,15 +29,25 @@ def fill(count):
         return [store.call(lambda inner, n=n: train(AsyncMetadata(inner), params={"lr": n})) for n in range(count)]
 
 
-def test_a_purge_warns_that_the_history_keeps_the_properties():
+def test_a_purge_warns_that_the_history_keeps_the_properties(tmp_path, monkeypatch, caplog):
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
     with synod.connect() as store:
         md = synod.Metadata(store)
-        md.draft("annotation", "profile", properties={"most frequent": "Ann"})
-        md.draft("annotation", "plain")
-        profile, plain = sorted(md.find("synod.annotation"), key=lambda each: each.id)
-    assert "history keeps its properties" in command("md", "purge", profile.id)
+        md.purge(md.draft("annotation", "plain"))
+        assert not caplog.messages
+        md.purge(md.draft("dataset", "people", data={"name": ["Ann"]}))
+        assert "the names of its files and columns" in caplog.messages[-1]
+        profile = md.draft("annotation", "profile", properties={"most frequent": "Ann"})
+    command("md", "purge", profile.id)
+    assert "history keeps its properties" in caplog.messages[-1]
     assert "Ann" in command("md", "history", profile.id, "--json")
-    assert "history" not in command("md", "purge", plain.id)
+
+    command("md", "backup", tmp_path / "backup")
+    monkeypatch.setenv("SYNOD_ENDPOINTS", f"file:{tmp_path}/new")
+    command("md", "restore", tmp_path / "backup")
+    with synod.connect() as store:
+        assert len(synod.Metadata(store).assets()) == 3
+        assert not any(b"most frequent" in item.value for item in store.range(""))
 
 
 def test_the_commands_preview_delete_and_collect(root):
