@@ -204,25 +204,14 @@ def _encode(table: Any, suffix: str, file: BinaryIO) -> None:
         case ".csv":
             import pyarrow.csv as arrow_csv
 
-            arrow_csv.write_csv(table, file)
-            _warn_of_durations(table)
+            from replica.datasets.content.tables.frames import durations_as_text
+
+            arrow_csv.write_csv(durations_as_text(table), file)
         case _:
             _warn_of_infinities(table)
             _warn_of_bytes(table)
             for batch in table.to_batches(max_chunksize=10_000):
                 file.writelines(f"{json_text(_jsonable(row))}\n".encode() for row in batch.to_pylist())
-
-
-def _warn_of_durations(table: Any) -> None:
-    import pyarrow as pa
-
-    for field in table.schema:
-        if pa.types.is_duration(field.type):
-            message = (
-                f"the column {field.name!r} has durations, which become numbers of {field.type.unit} in CSV; "
-                "Parquet keeps the unit"
-            )
-            click.echo(f"Warning: {printable(message)}", err=True)
 
 
 def _warn_of_infinities(table: Any) -> None:

@@ -129,6 +129,9 @@ def _unify_schemas(schemas: list[Any]) -> Any:
 def _learn(files: Sequence[TableFile], opener: Opener, warn: FileWarn) -> tuple[Form, list[int]]:
     """Decode every file, so that damage or a lossy common type is found before the version exists."""
     schema, rows = _unify_schemas(_read_schemas(files, opener)), []
+    if any(field.name == "__index_level_0__" and pa.types.is_integer(field.type) for field in schema):
+        problem = "the column '__index_level_0__' is an unnamed pandas index, and counts in profiles and diffs"
+        warn(files[0].name, f"{problem}: name the index, or write with index=False")
     for file in files:
         with file.open(seekable=True) as stream:
             try:

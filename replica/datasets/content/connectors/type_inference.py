@@ -51,6 +51,8 @@ MINOR_VERSION_MAX: Final = 40
 
 _NULL_VALUES: Final = pa.array(["", None, *MISSING], pa.string())
 _GROUPED: Final = r"^-?(0|[1-9]\d{0,2}([.,]\d{3})?)$"
+_WITH_THOUSANDS: Final = {".": r"^-?(0|[1-9]\d{0,2}(\.\d{3})*)(,\d+)?$", ",": r"^-?(0|[1-9]\d{0,2}(,\d{3})*)(\.\d+)?$"}
+"""The pattern of a number, by its thousands separator."""
 _CODE_NAME: Final = re.compile(
     r"(?i)(^|[^a-z])(version|ver|release|firmware|code|id|icd|section|chapter|clause)s?[-_ .]?(\d*|no|nr|num|number)$"
 )
@@ -93,6 +95,9 @@ class TypeInference:
         """Every cell could be an integer with a thousands separator."""
         self._distinct: set[str] | None = set()
         """The distinct cells, while they are few."""
+        self._separators = [] if self._declared or self._thousands else list(_WITH_THOUSANDS)
+        """The thousands separators with which every cell would be a number."""
+        self._has_both_marks = False
 
     def observe(self, cells: Any) -> None:
         """Narrow the candidates with more cells. Raises `NotATable` if they do not fit a declared type."""
@@ -102,7 +107,7 @@ class TypeInference:
                 convert_column(cells, self.resolve(continental=False), self._thousands)
             except pa.ArrowInvalid as error:
                 raise NotATable(f"the column {self._name!r} is not {self._declared}: {error}") from None
-        if not self._candidates:
+        if not (self._candidates or self._separators):
             return
         cells = pc.filter(cells, pc.invert(pc.is_in(cells, _NULL_VALUES)))
         if not len(cells):
@@ -110,6 +115,9 @@ class TypeInference:
         cells, self._seen = _strip_thousands(cells, self._thousands), True
         for sample in (cells[:16], cells):  # a short prefix rules out most candidates cheaply
             self._candidates = [each for each in self._candidates if _all_match(sample, PATTERNS[each])]
+            self._separators = [each for each in self._separators if _all_match(sample, _WITH_THOUSANDS[each])]
+        if self._separators and not (self._candidates or self._has_both_marks):
+            self._has_both_marks = pc.any(pc.match_substring_regex(cells, r"\..*,|,.*\.")).as_py()
         if not self._candidates:
             return
         if self._candidates[0] in {"date32", "timestamp"}:
@@ -133,6 +141,11 @@ class TypeInference:
             self._distinct.update(distinct[: DISTINCT_VALUES_MAX + 1].to_pylist())
             if len(self._distinct) > DISTINCT_VALUES_MAX:
                 self._distinct = None
+
+    @property
+    def undeclared_thousands(self) -> str | None:
+        """The thousands separator, if the column has numbers such as 1.594,22 and stays text without that option."""
+        return self._separators[0] if self._separators and self._has_both_marks else None
 
     @property
     def decimal_mark(self) -> str | None:

@@ -65,15 +65,19 @@ class Predecessor:
         if self._version is None:
             return
         old_types, declared = _column_types(self.manifest), read_options(given).types
+        cause = (
+            "Its values may have changed" if new.format == "jsonl" else "A spreadsheet may have rewritten its values"
+        )
+        advice = f". {cause}: correct them, or declare the type with the option types (--type)"
         for name, kind in _column_types(new).items():
             if old_types.get(name, kind) != kind and name not in declared:
                 _log.warning(
-                    "the column %r is %s in %s, and %s in the new version. A spreadsheet may have rewritten its "
-                    "values: correct them, or declare the type with the option types (--type)",
+                    "the column %r is %s in %s, and %s in the new version%s",
                     name,
                     old_types[name],
                     self._version.name,
                     kind,
+                    "" if new.format in {"parquet", "arrow"} else advice,
                 )
 
     def _omitted(self, given: ReadOptions) -> dict[str, Any]:

@@ -62,6 +62,23 @@ def periods_as_text(table: Any) -> Any:
     return table
 
 
+def durations_as_text(table: Any) -> Any:
+    """Convert durations to ISO 8601, such as ``PT200.5S``. Arrow's CSV writer would leave out their unit."""
+    for index, field in enumerate(table.schema):
+        if pa.types.is_duration(field.type):
+            digits = {"s": 0, "ms": 3, "us": 6, "ns": 9}[field.type.unit]
+            counts = table.column(index).cast(pa.int64()).to_pylist()
+            texts = [None if each is None else _format_duration(each, digits) for each in counts]
+            table = table.set_column(index, field.name, pa.array(texts, pa.string()))
+    return table
+
+
+def _format_duration(count: int, digits: int) -> str:
+    seconds, fraction = divmod(abs(count), 10**digits)
+    number = f"{seconds}.{fraction:0{digits}}".rstrip("0").removesuffix(".")
+    return f"{'-' if count < 0 else ''}PT{number}S"
+
+
 def _check_times(name: Any, values: Any) -> None:
     """Raise `ContentError` for a mixture: Arrow takes the first value's type, and drops hours or assumes a zone."""
     present = (each for each in values if isinstance(each, dt.date) and each == each)  # noqa: PLR0124 - NaT

@@ -218,10 +218,42 @@ def test_an_export_to_json_writes_bytes_in_base64(run, tmp_path):
     assert "column 'raw' has bytes" in run("read", "t", "--json")
 
 
-def test_an_export_to_csv_names_the_unit_of_durations(run, tmp_path):
-    pq.write_table(pa.table({"wait": pa.array([200_000], pa.duration("ms"))}), tmp_path / "t.parquet")
+@pytest.mark.parametrize("unit", ["s", "ms", "us", "ns"])
+def test_an_export_to_csv_keeps_durations(run, tmp_path, unit):
+    pd = pytest.importorskip("pandas")
+    table = pa.table({"id": range(5), "wait": pa.array([200_000, -1, 0, None, 10**9 + 1], pa.duration(unit))})
+    pq.write_table(table, tmp_path / "t.parquet")
     run("publish", "t", tmp_path / "t.parquet")
-    assert "durations, which become numbers of ms" in run("read", "t", "--output", tmp_path / "t.csv")
+    run("read", "t", "--output", tmp_path / "t.csv")
+    assert pa.array(pd.to_timedelta(pd.read_csv(tmp_path / "t.csv")["wait"]), pa.duration(unit)) == table["wait"].chunk(
+        0
+    )
+
+
+@pytest.mark.filterwarnings("always::replica.datasets.content.DataWarning")
+@pytest.mark.parametrize(
+    ("cells", "flags", "hint"),
+    [
+        ("991,92 1.594,22 NA", [], "--thousands '.'"),
+        ("991.92 1,594.22 7", [], "--thousands ','"),
+        ("991,92 1.594,22 7", ["--thousands", "."], ""),
+        ("991,92 1.594,22 7", ["--type", "sum=string"], ""),
+        ("1.594,22 open 7", [], ""),
+        ("192.168.100.200 192.168.100.201 7", [], ""),
+    ],
+)
+def test_numbers_that_stay_text_for_their_thousands_separators_are_reported(run, tmp_path, cells, flags, hint):
+    (tmp_path / "t.csv").write_text("id;sum\n" + "".join(f"{n};{cell}\n" for n, cell in enumerate(cells.split())))
+    said = run("publish", "t", tmp_path / "t.csv", *flags)
+    assert hint in said
+    assert ("stays text" in said) == bool(hint)
+
+
+@pytest.mark.filterwarnings("always::replica.datasets.content.DataWarning")
+def test_the_row_numbers_that_pandas_has_stored_are_reported(run, tmp_path):
+    pd = pytest.importorskip("pandas")
+    pd.DataFrame({"a": [1, 2, 3]}, index=[2, 0, 1]).to_parquet(tmp_path / "t.parquet")
+    assert "write with index=False" in run("publish", "t", tmp_path / "t.parquet")
 
 
 def test_a_check_of_a_bare_name_says_how_to_name_a_version(run):

@@ -95,3 +95,9 @@ def test_and_of_none_that_has_not(md, tmp_path, caplog, suffix):
     assert not caplog.text
     publish(md, data=frame.astype({"id": str}), inherit=True)
     assert "'id' is int64" in caplog.text
+
+
+def test_a_new_type_in_a_frame_is_not_blamed_on_a_spreadsheet(md, caplog):
+    publish(md, data={"n": [1]})
+    publish(md, data={"n": [1.5]}, inherit=True)
+    assert caplog.messages == ["the column 'n' is int64 in d@1.0.0, and double in the new version"]
