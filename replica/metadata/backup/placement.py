@@ -114,8 +114,8 @@ class FilePlacement:
             return  # its id names its directory, and changes; its uploads are restored as artifacts
         if here is None:
             path = self._paths[record.id] = await self._free_path(record, uid, entry)
-        elif path := self._path_in_data_root(record, here):
-            for target, file in _targets(path, entry):
+        elif data_path := self._path_in_data_root(record, here):
+            for target, file in _targets(data_path, entry):
                 self.data_copies[target] = Copy(file, label_of(record), may_replace=True)
             return
         elif not (path := await self._existing_path(record, here)):
