@@ -87,6 +87,8 @@ class _Estimator:
         if name and not requirements.topology:
             self._assume("the round trips are those between five cloud regions (--topology)")
         self._topology: Topology | None = None if name is None else load_topology(name)
+        if name is None and (requirements.leader is not None or requirements.local is not None):
+            self._assume("all replicas are on one LAN, so --leader and --local have no effect (--wan, --topology)")
         self._regions = 1 if self._topology is None else len(self._topology.replica_regions)
         self._survive_region = survive_region and self._regions > 1
         self._replicas = requirements.replicas or max(3, self._regions)

@@ -66,3 +66,9 @@ def test_higher_locality_lowers_latency():
 def test_an_unknown_region_is_rejected():
     with pytest.raises(ModelError, match=r"leader: the topology has no region 'mars'"):
         estimates({**MOVING, "region-failure": True}, leader="mars")
+
+
+def test_a_leader_without_regions_is_said_to_have_no_effect():
+    answers = {"consensus": True, "wan": False, "read-heavy": False}
+    assert "no effect" not in " ".join(estimates(answers).assumptions)
+    assert "--leader and --local have no effect" in " ".join(estimates(answers, leader="ohio").assumptions)
