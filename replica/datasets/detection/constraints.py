@@ -279,7 +279,7 @@ def _violation_rates(table: Table, constraint: Constraint, cells: Cells) -> Floa
 def _compare(table: Table, predicate: Predicate, left: Objects, right: Objects) -> Bits:
     name = predicate.name
     if functions := [np.frompyfunc(functools.cache(each), 1, 1) for each in normalizers(table, predicate)]:
-        left, right = functions[0](left), functions[1](right)
+        left, right = np.asarray(functions[0](left), dtype=object), np.asarray(functions[1](right), dtype=object)
     if name == "EQ":
         return np.asarray(left == right, dtype=bool)
     if name == "IQ":
