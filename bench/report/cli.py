@@ -109,10 +109,9 @@ def export(
         elif csv_file or not (parquet_file or figures or series):
             click.echo(as_csv(rows), nl=False)
         if figures:
-            from bench.report.pdf_export import write_figures
+            from bench.report.pdf_export import figure_directories, write_figures
 
-            for folder in result:
-                into = figures / folder.path.name if len(result) > 1 else figures
+            for folder, into in zip(result, figure_directories(folders, figures), strict=True):
                 count = len(write_figures(folder, into, column_mm))
                 click.echo(printable(f"{count} figures in {into}"), err=True)
     except (ResultsError, OSError) as error:

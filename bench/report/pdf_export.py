@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import textwrap
 from collections.abc import Iterable, Sequence
 from pathlib import Path
@@ -31,6 +32,23 @@ LABEL_SHARE_MAX: Final = 0.95
 
 LAYOUT_PASSES: Final = 2
 """Wrapping the labels of one axis shortens the other."""
+
+
+def figure_directories(sources: Sequence[Path], target: Path) -> list[Path]:
+    """Return the directory for the figures of each results directory, so that none overwrites those of another.
+
+    Several sources each get a subdirectory of their name. Sources with the same name also keep the parents that
+    distinguish them, as in ``alice/outage`` and ``bob/outage``.
+    """
+    if len(sources) == 1:
+        return [target]
+    # Unlike `Path.resolve`, this keeps the name of a symbolic link.
+    paths = [Path(os.path.abspath(source)) for source in sources]
+    directories = []
+    for path in paths:
+        shared = os.path.commonpath([other.parent for other in paths if other.name == path.name])
+        directories.append(target / path.relative_to(shared))
+    return directories
 
 
 def write_figures(result_set: ResultSet, target: Path, column_mm: float = COLUMN_MM) -> Sequence[Path]:

@@ -87,6 +87,18 @@ def test_figures_are_column_width_and_reproducible(tmp_path):
     assert float(width) / 72 * 25.4 == pytest.approx(90, abs=0.1)
 
 
+def test_results_directories_with_the_same_name_keep_their_own_figures(tmp_path, monkeypatch):
+    for name in ("alice/outage", "bob/outage", "bob/lan"):
+        write_results(tmp_path / name, [run_result("load", "raft", 1)])
+    monkeypatch.setattr("bench.report.pdf_export.render", lambda *_: b"")
+    monkeypatch.chdir(tmp_path / "bob/lan")
+    figures = tmp_path / "figures"
+    done = CliRunner().invoke(export, ["../../alice/outage", "../outage", ".", "--figures", str(figures)])
+    assert done.exit_code == 0, done.output
+    written = {path.parent.relative_to(figures).as_posix() for path in figures.rglob("*.pdf")}
+    assert written == {"alice/outage", "bob/outage", "lan"}
+
+
 def test_a_print_figure_drops_its_title_and_keeps_panel_titles(tmp_path):
     [view] = experiments_of(read_results(write_results(tmp_path, wide())))
     palette = Palette(view.labels)
