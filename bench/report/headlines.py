@@ -139,7 +139,8 @@ def _along_axis(view: ExperimentView, metric: Metric) -> list[tuple[str, Standin
     for *earlier, value in stretches:
         scope = _scope(view, value)
         if earlier:
-            scope = f"{scope.removesuffix(', ')} (and likewise at {_join([str(each) for each in earlier])}), "
+            # Only the leaders hold for the whole stretch. The figures and the order of the others may differ.
+            scope = f"{scope.removesuffix(', ')} (the lead is the same at {_join([str(each) for each in earlier])}), "
         clauses.append((scope, by_value[value]))
     return clauses
 

@@ -150,8 +150,10 @@ def test_a_sweep_of_the_load_is_decided_at_both_ends(said):
 
 def test_a_change_of_the_lead_along_an_axis_is_named(said):
     first, second = said(conflict()).split("; ")
-    assert re.match(r"At conflicting operations, % = 25 \(and likewise at 0\), epaxos leads", first)
-    assert re.match(r"at conflicting operations, % = 100 \(and likewise at 50 and 75\), multipaxos leads", second)
+    assert re.match(r"At conflicting operations, % = 25 \(the lead is the same at 0\), epaxos leads", first)
+    assert re.match(
+        r"at conflicting operations, % = 100 \(the lead is the same at 50 and 75\), multipaxos leads", second
+    )
 
 
 def test_a_busy_machine_is_named_with_the_answer(tmp_path):
