@@ -224,7 +224,9 @@ def parse_fault(text: str) -> Fault:
     table: dict[str, Any] = {"at_s": _number("at_s", result["at"]), "kind": kind}
     who = result["who"]
     if who and kind == "partition":
-        table["group"] = [int(part) for part in who.split(",")] if who[0].isdigit() else who
+        if not who[0].isdigit():
+            raise FaultError(f"fault {text!r}: group: partition needs ids such as 1,2, or a region, not {who!r}")
+        table["group"] = [int(part) for part in who.split(",")]
     elif who:
         table["replica"] = _name("replica", who)
     if result["region"]:
