@@ -48,6 +48,11 @@ def id_of(ref: Ref) -> int:
     try:
         return as_int(identity, "an id", least=1)
     except InvalidValue:
+        if type(identity) is int and identity == 0:
+            raise InvalidValue(
+                "0 is no id. A run has it until it reaches the store, as when it is offline: "
+                "pass the run itself, or its ref, as parent= or fork_from="
+            ) from None
         raise InvalidValue(f"expected an object or its id, not a value of type {type(ref).__name__}") from None
 
 

@@ -35,6 +35,9 @@ R = TypeVar("R")
 
 NAMES_SHOWN: Final = 20
 
+EXACT_FLOAT_MAX: Final = 2**53
+"""A float rounds the integers above this."""
+
 
 class Connection(NamedTuple):
     """How to reach a metadata store through the process's shared connections."""
@@ -206,7 +209,19 @@ def _read_table(path: Path) -> pd.DataFrame:
     if path.suffix == ".parquet":
         return pd.read_parquet(path)
     content = json.loads(path.read_bytes())
-    return pd.DataFrame(content["data"], columns=content["columns"])
+    rows = content["data"]
+    frame = pd.DataFrame(rows, columns=content["columns"], index=content.get("index"))
+    for position, cells in enumerate(zip(*rows, strict=False)):
+        # JSON has no infinities, so they are stored as text. Beside numbers, that text is a number.
+        present = [cell for cell in cells if cell is not None]
+        finite = [cell for cell in present if cell not in ("inf", "-inf")]
+        types = set(map(type, finite))
+        if finite and len(finite) < len(present) and types <= {int, float}:
+            frame.isetitem(position, frame.iloc[:, position].astype("float64"))
+        elif types == {int} and len(present) < len(cells) and max(map(abs, finite)) > EXACT_FLOAT_MAX:
+            # A missing value has made them floats.
+            frame.isetitem(position, pd.array(cells, "Int64" if max(map(abs, finite)) < 2**63 else object))
+    return frame
 
 
 def read_logs(metadata: Metadata, ref: str | Ref, storage_options: Mapping[str, Any] | None) -> str:

@@ -37,9 +37,13 @@ def parse_table(name: str, content: bytes) -> Table | None:
         text = content.decode("utf-8-sig")
         if name.lower().endswith(".json"):
             document = json.loads(text)
-            if not isinstance(document, dict) or document.keys() != {"columns", "data"}:
+            if not isinstance(document, dict) or document.keys() - {"index"} != {"columns", "data"}:
                 return None
             columns, remaining = document["columns"], iter(document["data"])
+            if "index" in document:
+                labelled = zip(["", *document["index"]], [columns, *remaining], strict=True)
+                remaining = ([label, *row] if isinstance(row, list) else None for label, row in labelled)
+                columns = next(remaining)
         else:
             delimiter = "\t" if name.lower().endswith(".tsv") else ","
             remaining = filter(None, csv.reader(io.StringIO(text, newline=""), delimiter=delimiter, strict=True))

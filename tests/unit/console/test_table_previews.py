@@ -33,3 +33,9 @@ def test_any_content_is_a_rectangular_table_or_none():
         content = b'{"columns":%b,"data":%b}' % (rng.choice(values), rng.choice(values))
         table = parse_table(rng.choice(["t.json", "t.csv"]), content)
         assert table is None or all(len(row) == table.column_count for row in table.rows)
+
+
+def test_row_labels_are_shown_as_the_first_column():
+    table = parse_table("t.json", b'{"columns": ["y"], "data": [["b"], ["e"]], "index": [1, 4]}')
+    assert [[cell.text for cell in row] for row in (table.columns, *table.rows)] == [["", "y"], ["1", "b"], ["4", "e"]]
+    assert parse_table("t.json", b'{"columns": ["y"], "data": [["b"], ["e"]], "index": [1]}') is None

@@ -135,8 +135,10 @@ class MediaEncoder:
         data = [list(map(to_json, row)) for row in rows]
         if not columns or any(len(row) != len(columns) for row in data):
             raise ValueError(f"a table needs columns, and each row one cell for each of the {len(columns)}")
-        content = msgspec.json.encode({"columns": [_plain(str(name)) for name in columns], "data": data})
-        return [*files, self._file("tables", "json", content)]
+        content = {"columns": [_plain(str(name)) for name in columns], "data": data}
+        if labels := _row_labels(table.data):
+            content["index"] = labels  # optional in pandas' "split" layout, which MLflow reads
+        return [*files, self._file("tables", "json", msgspec.json.encode(content))]
 
 
 def image_extension(content: bytes) -> str | None:
@@ -174,11 +176,23 @@ def _is_image(value: Any) -> bool:
     return isinstance(value, Image) or hasattr(value, "getbands") or figure_of(value) is not None
 
 
+def _index_is_data(frame: Any) -> bool:
+    """Return True for an index that becomes columns: one with names or text, as after `groupby` or `describe`."""
+    return any(frame.index.names) or frame.index.dtype.kind not in "iu"
+
+
+def _row_labels(data: Any) -> list[Any]:
+    """Return a data frame's row numbers if they are not 0, 1, 2 and so on, as after filtering or sorting."""
+    if not hasattr(data, "itertuples") or _index_is_data(data):
+        return []
+    labels = list(map(_plain, data.index))
+    return [] if labels == list(range(len(labels))) else labels
+
+
 def _columns_and_rows(table: Table) -> tuple[list[Any], Iterator[Sequence[Any]]]:
     data, columns = table.data, None if table.columns is None else list(table.columns)
     if hasattr(data, "itertuples"):
-        # An index that has names or labels is data, as after `groupby` or `describe`.
-        if any(data.index.names) or data.index.dtype.kind not in "iu":
+        if _index_is_data(data):
             data = data.reset_index(allow_duplicates=True)
         return columns or list(data.columns), data.itertuples(index=False, name=None)
     if isinstance(data, Mapping):

@@ -199,6 +199,27 @@ def test_a_resume_by_id_names_the_safe_way_when_it_displaces_a_process(job, capl
         job.start(key=None, resume=job.run.id)
 
 
+def test_a_table_keeps_its_row_labels_infinities_and_large_integers(job):
+    frame = pd.DataFrame(
+        {
+            "loss": [0.5, float("inf"), None, -float("inf")],
+            "id": pd.array([2**60 + 1, None, 3, 4], "Int64"),
+            "word": ["inf", "inf", "-inf", "inf"],
+        }
+    )
+    tables = {"all": frame, "wrong": frame.iloc[[3, 0, 1]], "joined": pd.concat([frame, frame])}
+    with job.start() as run:
+        run.log(tables)
+    logged = synod.get_run(job.run, **where(job))
+    for name, table in tables.items():
+        pd.testing.assert_frame_equal(logged.table(name), table, check_exact=True)
+
+
+def test_the_id_of_an_offline_parent_is_refused_with_the_remedy(job):
+    with job.start(offline=True) as parent, pytest.raises(InvalidValue, match="pass the run itself"):
+        job.start(key=None, offline=True, parent=parent.id)
+
+
 def test_a_table_is_read_by_its_name_and_hidden_ones_are_in_a_backup(job, tmp_path):
     for first in (0, 1):
         run = job.start(step=first)
