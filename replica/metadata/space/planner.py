@@ -251,13 +251,17 @@ class Planner:
         if scope.cascade or (scope.keep != "nothing" and isinstance(obj, Execution)):
             return None
         outputs = [output for output in self._remaining(node, EdgeCode.OUTPUTS) if output.obj.type not in _LOGGED_TYPES]
-        parts = [f"{output.obj.id}, which it produced" for output in outputs]
+        parts = [f"{output.obj.label}, which it produced" for output in outputs]
         parts += [
-            f"{part.obj.id}, which belongs to it"
+            f"{part.obj.label}, which belongs to it"
             for part in self._remaining(node, EdgeCode.CHILD_RUNS, EdgeCode.MEMBERS, EdgeCode.CHILD_CONTEXTS)
         ]
         parts += ["its traces"] if node.has_traces else []
-        return referenced(label, parts, remedy="cascade=True (--cascade) deletes them too") if parts else None
+        if not parts:
+            return None
+        error = referenced(label, parts, remedy="cascade=True (--cascade) deletes them too")
+        error.advice = "pass that option, or delete them first"
+        return error
 
     def _refused_outputs(self, node: Node) -> list[str]:
         outputs = [] if self._scope.refuse == "nothing" else self._at(node, EdgeCode.OUTPUTS)

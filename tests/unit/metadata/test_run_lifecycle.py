@@ -80,8 +80,10 @@ def test_runs_can_be_nested(lab):
     assert lab.parent_run(trial).name == "search"
     assert lab.parent_run(search.id) is None
     assert len(lab.find("Train", "tags.kind = 'trial'")) == 3
-    with pytest.raises(Referenced, match="belongs to it"):
+    with pytest.raises(Referenced, match="belongs to it") as refused:
         lab.delete(search.id)
+    assert "Train:trial 1" in str(refused.value)
+    assert "aliases" not in str(refused.value)
 
 
 def test_deletion_removes_the_points_and_frees_the_name(lab):
