@@ -77,6 +77,25 @@ def test_sigterm_keeps_the_points_and_publishes_no_outputs(lab, handler, status)
     assert lab.outputs(run) == lab.spooled() == []
 
 
+def test_sigterm_uploads_the_last_media_of_the_owner_and_of_a_worker(lab):
+    training = lab.start("""
+        def log_and_terminate(name):
+            run.log({name: synod.Table({"x": [1]})})
+            os.kill(os.getpid(), signal.SIGTERM)
+            time.sleep(90)
+        with synod.start_run() as run:
+            say(run.id)
+            if not os.fork():
+                log_and_terminate("worker")
+            os.wait()
+            log_and_terminate("owner")
+    """)
+    run = int(training.read_line())
+    assert training.wait() == -signal.SIGTERM, training.stderr
+    assert sorted(name.partition("+")[0] for name in lab.md.files(run)) == ["tables/owner", "tables/worker"]
+    assert lab.md.get(run).state == "CANCELED"
+
+
 @slow
 @pytest.mark.parametrize("program", ["threads", "asyncio"])
 def test_sigterm_in_the_middle_of_logging_loses_nothing(lab, program):

@@ -201,12 +201,12 @@ class FileQueue:
                     schedule.due_at = 0.0
             self._wake()
 
-    def wait(self) -> None:
-        """Block until every file is in the store or has failed."""
+    def wait(self, timeout_s: float | None = None) -> None:
+        """Block until every file is in the store or has failed, or until the timeout."""
         if self._pid == os.getpid():
             with self._changed:
                 self._wake()
-                self._changed.wait_for(self._is_idle)
+                self._changed.wait_for(self._is_idle, timeout_s)
 
     async def wait_async(self) -> None:
         """Like `wait`. It polls, because no thread is available at exit."""

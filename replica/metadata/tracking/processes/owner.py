@@ -305,8 +305,12 @@ class Owner:
     def _upload_from_handler(self) -> bool:
         timeout_s = min(self._config.exit_timeout_s, TERMINATION_TIMEOUT_S)
         if threading.current_thread() is not self._thread:
+            deadline = now() + timeout_s
             flush = self.flusher.within(self.flusher.retrying(self.flusher.flush), timeout_s)
-            return asyncio.run_coroutine_threadsafe(flush, self._loop).result(3 * timeout_s) is not None
+            uploaded = asyncio.run_coroutine_threadsafe(flush, self._loop).result(3 * timeout_s) is not None
+            if uploaded:  # a preempted node may take its spool with it
+                self.recorder.files.wait(deadline - now())
+            return uploaded
         # The handler has interrupted the run's own event loop, so it needs another connection.
         header = self.header
         if is_embedded(header.url):

@@ -181,10 +181,11 @@ class Worker:
         if self._owner_uploads() and not self.recorder.files:
             self.recorder.log.close()
             return
+        started = now()
         uploaded = self._connects and self._flush_within(timeout_s or self._config.exit_timeout_s)
-        if uploaded and timeout_s is None:
+        if uploaded:
             self.recorder.files.retry()
-            self.recorder.files.wait()
+            self.recorder.files.wait(None if timeout_s is None else started + timeout_s - now())
         self.pending = not uploaded
         self.recorder.close(uploaded=uploaded)
 
