@@ -307,15 +307,18 @@ def _insert(target: dict[str, Any], path: str, value: Any) -> None:
 def format_validation_error(error: msgspec.ValidationError, root: str, schema: type | None = None) -> str:
     """Rewrite msgspec's "Expected `int`, got `str` - at `$.value.bytes`" to start with the path.
 
-    ``schema`` is the type that was being converted. With it, the message for an unknown field lists the valid ones.
+    ``schema`` is the type that was being converted. With it, the message for an unknown field, or for a value in place
+    of a table, lists the valid fields.
     """
     message, _, path = str(error).partition(" - at `")
     # An invalid key is reported at "key` in `$.mix".
     where = path.removeprefix("key` in `").removesuffix("`").removeprefix("$").removeprefix(".").replace("[...]", "")
     message = message.replace("`", "")
-    is_unknown = message.startswith("Object contains unknown field")
-    if is_unknown and schema is not None and (known := _fields_at(schema, where)):
-        message += f" (available: {', '.join(known)})"
+    known = ", ".join(_fields_at(schema, where)) if schema is not None else ""
+    if known and message.startswith("Object contains unknown field"):
+        message += f" (available: {known})"
+    elif known and message.startswith("Expected object"):
+        message += f" (a table with the fields {known})"
     return f"{root}.{where}: {message[:1].lower()}{message[1:]}" if where else f"{root}: {message}"
 
 

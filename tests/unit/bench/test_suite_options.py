@@ -7,6 +7,7 @@ from bench import cli
 from bench.runs.planning import plan_suite
 from bench.runs.runner import _load_warnings
 from bench.suites.config import SuiteError, available_suites, load_suite, parse_suite
+from bench.workloads.config import WorkloadError, load_workload
 from deploy.emulation.topology import TopologyError, load_topology
 
 TOPOLOGY = '[regions]\nnames = ["a", "b.c"]\n[round_trip_ms]\na.b.c = 64\n'
@@ -209,3 +210,8 @@ def test_an_option_that_another_setting_overrides_gets_a_warning(monkeypatch, tm
 def test_an_unknown_field_is_refused_with_the_valid_ones(target, experiment, known):
     with pytest.raises(SuiteError, match=rf"unknown field \w+ \(available: {known}"):
         plan_suite(parse_suite({"targets": [target], "experiments": [{"name": "e", **experiment}]}))
+
+
+def test_a_value_in_place_of_a_table_lists_the_fields_of_the_table():
+    with pytest.raises(WorkloadError, match=r"distribution: expected object, got str \(a table with the fields kind, "):
+        load_workload("uniform", {"distribution": "zipfian"})
