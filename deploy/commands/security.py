@@ -14,7 +14,7 @@ import click
 import tomli_w
 from click.core import ParameterSource
 
-from deploy.security.certificates import DAYS, CertificateAuthority, CertificateError, canonical_host
+from deploy.security.certificates import AUTHORITY, DAYS, CertificateAuthority, CertificateError, canonical_host
 from deploy.security.token_file import edit_entries
 from replica.access.passwords import hash_token
 from replica.cli.arguments import Duration
@@ -65,9 +65,13 @@ def certs(
     a replica or a client, --renew renews them all.
     """
     wanted = sorted({*replicas, *(range(1, count + 1) if count else ())})
+    renew_all = renew and not (wanted or clients or servers)
+    existing = {path.stem for path in folder.glob("*.pem")}
+    if renew_all and not existing - {AUTHORITY}:
+        raise click.ClickException(f"{folder} has no certificates, so nothing was renewed: check the directory's name")
     try:
         authority = CertificateAuthority(folder, days=days)
-        if renew and not (wanted or clients or servers):
+        if renew_all:
             wanted, names = authority.issued()
             clients = tuple(names)
         known = {replica: authority.hosts_of(replica) for replica in wanted}
@@ -81,9 +85,27 @@ def certs(
         issued += [authority.client(each, renew=renew) for each in clients]
     except CertificateError as error:
         raise click.ClickException(str(error)) from None
+    issued_names = [files.certificate.stem for files in issued]
+    if renew:
+        _warn_of_first_issues(folder, existing, issued_names)
+    if renew_all:
+        for name in sorted(existing - {AUTHORITY, *issued_names}):
+            warning = f"{name}.pem was not renewed, because {name}.key is missing or another CA issued it"
+            click.echo(printable(f"Warning: {warning}; renew it with --replica, --client or --server"), err=True)
     click.echo(printable(f"authority: {folder / 'authority.pem'}"))
     for files in issued:
         click.echo(printable(f"{files.certificate.stem}: {files.certificate} {files.key}"))
+
+
+def _warn_of_first_issues(folder: Path, existing: set[str], issued: list[str]) -> None:
+    """Warn of what a renewal has created instead of replaced, since the directory or a name may be mistyped."""
+    if AUTHORITY not in existing:
+        warning = f"{folder} had no CA, so a new one was created; a running cluster does not trust its certificates"
+        click.echo(printable(f"Warning: {warning}"), err=True)
+        return
+    for name in issued:
+        if name not in existing:
+            click.echo(printable(f"Warning: {name} had no certificate to renew, so its first one was issued"), err=True)
 
 
 @click.command()

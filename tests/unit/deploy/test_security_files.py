@@ -55,6 +55,28 @@ def test_a_renewal_without_the_key_of_the_ca_does_not_replace_the_ca():
     assert "authority.key is missing" in synod("certs . --renew --replicas 2", 1)
 
 
+def test_a_renewal_in_the_wrong_directory_fails_and_creates_no_ca():
+    assert "nothing was renewed" in synod("certs mistyped --renew", 1)
+    assert not Path("mistyped").exists()
+
+
+def test_a_renewal_warns_if_it_creates_a_ca():
+    assert "Warning: new had no CA" in synod("certs new --renew --replica 1")
+    assert "Warning" not in synod("certs new --renew --replica 1")
+
+
+def test_a_renewal_warns_of_a_name_that_had_no_certificate():
+    output = synod("certs . --renew --client ap --client app")
+    assert [line for line in output.splitlines() if "Warning" in line] == [
+        "Warning: ap had no certificate to renew, so its first one was issued"
+    ]
+
+
+def test_a_renewal_of_all_certificates_warns_of_those_that_it_skips():
+    Path("replica-2.key").unlink()
+    assert "Warning: replica-2.pem was not renewed" in synod("certs . --renew")
+
+
 @pytest.mark.parametrize("name", ["replica-1.pem", "replica-2.key", "authority.pem", "tokens.toml"])
 def test_the_check_fails_for_a_junk_or_missing_file(name):
     assert "is valid" in synod(CHECK)
