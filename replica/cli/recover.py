@@ -14,7 +14,8 @@ WARNING = """\
 This gives up on the replicas {lost}. Writes that none of the survivors has on its disk are lost, \
 and some may have been acknowledged; how many is unknown.
 Do it only if a majority will never come back, and on every survivor, with the same --cluster and --survivors.
-If a lost replica does come back, it belongs to the old cluster: keep clients away from it."""
+If a lost replica does come back, it belongs to the old cluster: keep clients away from it.
+Restart consoles and other clients once the new cluster runs: they stay bound to the old one."""
 
 
 @click.command()

@@ -160,11 +160,17 @@ class CompleteBackups:
             header = newest
             with suppress(ContentError):  # a damaged one is no candidate
                 header = self.read(earlier).header
-            if header.revision > newest.revision or base_name(header.cluster) != base_name(newest.cluster):
-                raise BackupError(
+            is_other_cluster = base_name(header.cluster) != base_name(newest.cluster)
+            if header.revision > newest.revision or is_other_cluster:
+                message = (
                     f"the newest snapshot, {names[-1]}, has revision {newest.revision} of {newest.cluster}, but "
                     f"{earlier} has revision {header.revision} of {header.cluster}: name one with --snapshot"
                 )
+                if is_other_cluster:
+                    message += (
+                        f". If {newest.cluster} has replaced {header.cluster}, give its backups a location of their own"
+                    )
+                raise BackupError(message)
         return names[-1]
 
     def save_keys(self, items: Iterable[KeyValue], *, verify: bool) -> list[str]:

@@ -386,6 +386,14 @@ def test_a_cluster_that_came_back_empty_displaces_no_snapshot_and_is_not_restore
     assert (prune(backups, restored, 1).snapshots, backups.choose(None)) == ([], restored)
 
 
+def test_the_error_for_snapshots_of_a_recovered_cluster_says_how_to_end_it(tmp_path):
+    backups = CompleteBackups(tmp_path)
+    add_snapshot(backups, 9)
+    add_snapshot(backups, 1 << 40, "c-2")
+    with pytest.raises(BackupError, match="If c-2 has replaced c, give its backups a location of their own"):
+        backups.choose(None)
+
+
 def test_the_last_snapshot_with_all_its_files_is_never_pruned(tmp_path):
     backups = CompleteBackups(tmp_path)
     names = [add_snapshot(backups, 1, problems=["missing"] * lacking) for lacking in (0, 0, 1, 1)]
