@@ -7,7 +7,7 @@ import logging
 import os
 import uuid
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -106,7 +106,7 @@ class ContentStore:
             unique: False lets an annotation have several rows per key, such as the boxes of an image.
             inherit: True takes the key and the read options that are not given from the asset's latest version.
                 Otherwise any that are left out are logged as a warning, unless ``inherit`` is False. True also
-                warns of each column whose type has changed.
+                warns of each column that is missing or whose type has changed.
 
         Raises:
             InvalidValue: the asset is of another kind.
@@ -146,7 +146,8 @@ class ContentStore:
             options = await asyncio.to_thread(previous.complete, options)
             if key is None and previous.manifest.key:
                 columns, unique = previous.manifest.key, unique and previous.manifest.unique
-        with self._progress_bar(f"uploading {name}") as progress:
+        explain_errors = previous.explain_errors(own_options) if inherit else nullcontext()
+        with explain_errors, self._progress_bar(f"uploading {name}") as progress:
             store_data = partial(write, options=options, storage_options=storage_options, progress=progress)
             location, found, manifest = await asyncio.to_thread(
                 store_data, data, name, uri=uri, key=columns, unique=unique
@@ -155,7 +156,7 @@ class ContentStore:
             _log.warning("%s. Pass copy=True to publish a copy, or copy=False", note)
         await asyncio.to_thread(previous.warn_of_omissions, options, manifest, has_key=key is not None or bool(columns))
         if inherit:
-            await asyncio.to_thread(previous.warn_of_new_types, own_options, manifest)
+            await asyncio.to_thread(previous.warn_of_changed_columns, own_options, manifest)
         with_manifest = {**(properties or {}), MANIFEST: manifest.as_property()}
         return await self._create_draft(
             kind, name, parts, register=managed, uri=location, digest=found, properties=with_manifest

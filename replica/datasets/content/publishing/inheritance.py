@@ -1,21 +1,25 @@
-"""The key and the read options that a version inherits from its predecessor, or lacks, and the types that change."""
+"""The key and the read options that a version inherits from its predecessor, or lacks, and the columns that change."""
 
 from __future__ import annotations
 
 import functools
 import logging
-from collections.abc import Mapping
-from typing import Any, NoReturn
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any, Final, NoReturn
 
 import msgspec
 
 from replica.datasets.content.data import Data
-from replica.datasets.content.errors import ContentError
+from replica.datasets.content.errors import ContentError, NotATable, WrongKey
 from replica.datasets.content.manifest import MANIFEST, File, Manifest
 from replica.datasets.content.options import ReadOptions, read_options
 from replica.datasets.interfaces import Artifact
 
 _log = logging.getLogger("synod.datasets")
+
+LISTED_COLUMNS_MAX: Final = 10
+"""How many missing columns a warning names."""
 
 
 class Predecessor:
@@ -57,19 +61,40 @@ class Predecessor:
                 "%s has %s, which the new version lacks, so it may be read differently. "
                 "Pass inherit=True (--inherit) to keep them, or inherit=False (--no-inherit)",
                 self._version.name,
-                ", ".join(f"{name}={value!r}" for name, value in omitted.items()),
+                _format_options(omitted),
             )
 
-    def warn_of_new_types(self, given: ReadOptions | Mapping[str, Any] | None, new: Manifest) -> None:
-        """Log each column whose type differs from the predecessor's, unless the caller has declared it."""
+    @contextmanager
+    def explain_errors(self, given: ReadOptions | Mapping[str, Any] | None) -> Iterator[None]:
+        """Name the inherited options in an error about the new table, because the caller did not pass them."""
+        try:
+            yield
+        except (NotATable, WrongKey) as error:
+            if note := self._describe_inherited(given):
+                error.args = (f"{error}{note}",)
+            raise
+
+    def warn_of_changed_columns(self, given: ReadOptions | Mapping[str, Any] | None, new: Manifest) -> None:
+        """Log the predecessor's columns that are missing, and each whose type differs unless the caller declared it."""
         if self._version is None:
             return
         old_types, declared = _column_types(self.manifest), read_options(given).types
+        new_types = _column_types(new)
+        if new_types and (missing := [repr(name) for name in old_types if name not in new_types]):
+            _log.warning(
+                "the new version lacks %d of the %d columns of %s: %s%s%s",
+                len(missing),
+                len(old_types),
+                self._version.name,
+                ", ".join(missing[:LISTED_COLUMNS_MAX]),
+                " and others" if len(missing) > LISTED_COLUMNS_MAX else "",
+                self._describe_inherited(given),
+            )
         cause = (
             "Its values may have changed" if new.format == "jsonl" else "A spreadsheet may have rewritten its values"
         )
         advice = f". {cause}: correct them, or declare the type with the option types (--type)"
-        for name, kind in _column_types(new).items():
+        for name, kind in new_types.items():
             if old_types.get(name, kind) != kind and name not in declared:
                 _log.warning(
                     "the column %r is %s in %s, and %s in the new version%s",
@@ -79,6 +104,15 @@ class Predecessor:
                     kind,
                     "" if new.format in {"parquet", "arrow"} else advice,
                 )
+
+    def _describe_inherited(self, given: ReadOptions | Mapping[str, Any] | None) -> str:
+        """Return a sentence to append to a message, or an empty string if no option is inherited."""
+        if self._version is None or not (inherited := self._omitted(read_options(given))):
+            return ""
+        return (
+            f". It was read with {_format_options(inherited)}, inherited from {self._version.name}: "
+            "pass other values if the file's layout has changed"
+        )
 
     def _omitted(self, given: ReadOptions) -> dict[str, Any]:
         options = self.manifest.options
@@ -90,6 +124,10 @@ class Predecessor:
         if types := {column: kind for column, kind in options.types.items() if column not in given.types}:
             omitted["types"] = types
         return omitted
+
+
+def _format_options(options: Mapping[str, Any]) -> str:
+    return ", ".join(f"{name}={value!r}" for name, value in options.items())
 
 
 def _column_types(manifest: Manifest) -> dict[str, str]:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from replica.datasets.content import DataWarning, WrongKey
+from replica.datasets.content import DataWarning, NotATable, WrongKey
 
 SHOPS = "id,zip,visits\n1,10115,1.200\n2,80331,2.500\n"
 
@@ -101,3 +101,29 @@ def test_a_new_type_in_a_frame_is_not_blamed_on_a_spreadsheet(md, caplog):
     publish(md, data={"n": [1]})
     publish(md, data={"n": [1.5]}, inherit=True)
     assert caplog.messages == ["the column 'n' is int64 in d@1.0.0, and double in the new version"]
+
+
+def test_inheriting_warns_of_lost_columns_and_names_the_inherited_options(md, tmp_path, caplog):
+    (path := tmp_path / "t.csv").write_text("January\nname,city\nAnn,Oslo\nBo,Rome\n")
+    publish(md, data=path, options={"skip_rows": 1, "header": True})
+    path.write_text("name,city\nAnn,Oslo\nBo,Rome\n")
+    publish(md, data=path, inherit=True, options={"header": True})
+    assert caplog.messages == [
+        "the new version lacks 2 of the 2 columns of d@1.0.0: 'name', 'city'. "
+        "It was read with skip_rows=1, inherited from d@1.0.0: pass other values if the file's layout has changed"
+    ]
+
+
+def test_and_of_a_column_that_a_frame_lacks(md, caplog):
+    publish(md, data={"a": [1], "b": [2]})
+    publish(md, data={"a": [1], "c": [2]}, inherit=True)
+    assert caplog.messages == ["the new version lacks 1 of the 2 columns of d@1.0.0: 'b'"]
+
+
+@pytest.mark.parametrize(("error", "types"), [(WrongKey, {}), (NotATable, {"zip": "string"})])
+def test_an_error_names_the_inherited_options(md, tmp_path, error, types):
+    (path := tmp_path / "t.csv").write_text("id;zip\n1;10115\n2;80331\n")
+    publish(md, data=path, key="id", options={"separator": ";", "types": types})
+    path.write_text("id,zip\n1,10115\n2,80331\n")
+    with pytest.raises(error, match=r"read with separator=';'.*, inherited from d@1\.0\.0"):
+        publish(md, data=path, inherit=True)
