@@ -370,8 +370,13 @@ class LabelReader:
             return proposed or None
         if not (self._is_rewrite(proposed, shown) and self._evidence.explains(proposed, shown)):
             return None
-        self._omissions.add(RESTORED, cell.number, cell.column, proposed)
+        if self._current_value(cell) == cell.value:  # otherwise `_place` skips the line, and reports that
+            self._omissions.add(RESTORED, cell.number, cell.column, proposed)
         return proposed
+
+    def _current_value(self, cell: _Cell) -> str | None:
+        """Return the cell's value in this table, or None if its row was not found."""
+        return None if cell.row is None else self._table.value(cell.row, self._table.names.index(cell.column))
 
     def _is_in_doubt(self, cell: _Cell, right: str) -> bool:
         """Return True if either the user or a spreadsheet changed what the check wrote, as from 1,234 to 1.234."""

@@ -409,3 +409,16 @@ def test_an_edited_suggestion_is_never_replaced_by_the_original(tmp_path, *, kin
     assert corrections(warn=said.append) == []
     assert "--reformat" in said[0]
     assert corrections(reformat=True) == [typed]
+
+
+@pytest.mark.parametrize(
+    "later", [PEOPLE[:40] + PEOPLE[41:], with_cell(PEOPLE, 40, 3, "99999")], ids=["gone", "changed"]
+)
+def test_a_skipped_suggestion_is_not_also_reported_as_taken(cli, later):
+    cli.publish(with_cell(PEOPLE, 40, 3, "02143"))
+    cli("check people@1.0.0 --findings findings.csv")
+    write("findings.csv", [[cell.replace("02134", "2134") for cell in line] for line in read("findings.csv")])
+    cli.publish(later)
+    said = cli("repair people@1.1.0 --accept findings.csv --other-version")
+    assert "are not applied" in said
+    assert "as the check wrote them" not in said
