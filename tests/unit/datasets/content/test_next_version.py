@@ -109,8 +109,10 @@ def test_inheriting_warns_of_lost_columns_and_names_the_inherited_options(md, tm
     path.write_text("name,city\nAnn,Oslo\nBo,Rome\n")
     publish(md, data=path, inherit=True, options={"header": True})
     assert caplog.messages == [
-        "the new version lacks 2 of the 2 columns of d@1.0.0: 'name', 'city'. "
-        "It was read with skip_rows=1, inherited from d@1.0.0: pass other values if the file's layout has changed"
+        (
+            "the new version lacks 2 of the 2 columns of d@1.0.0: 'name', 'city'. "
+            "It was read with skip_rows=1, inherited from d@1.0.0: pass other values if the file's layout has changed"
+        )
     ]
 
 
