@@ -98,7 +98,8 @@ def _require_repairable(metadata: Metadata, data: Data, version: Artifact, name:
     if data.parts:
         raise TableError(f"it is a package: repair one of {', '.join(data.parts)}, and package the result")
     if version.state != "PUBLISHED":
-        raise TableError(f"it is {version.state}, and only a published version can have a successor")
+        advice = f". Unarchive it first: synod md archive --undo {version.name}" if version.state == "ARCHIVED" else ""
+        raise TableError(f"it is {version.state}, and only a published version can have a successor{advice}")
     if version.name == f"{name}@{version.version}":
         latest = metadata.resolve(f"{name}@latest")
         if latest.id != version.id:

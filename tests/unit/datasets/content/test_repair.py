@@ -170,3 +170,12 @@ def test_edited_text_parses_as_the_edited_rows():
         csv.DictWriter(file, names, quoting=rng.randrange(2), escapechar=escape, doublequote=not escape).writerows(rows)
         edited = edit_delimited(file.getvalue(), Dialect(names=names, escape=escape), edits)
         assert list(csv.DictReader(io.StringIO(edited, newline=""), names, escapechar=escape)) == expected
+
+
+def test_the_refusal_of_an_archived_version_says_how_to_go_on(md, publish):
+    old = publish("t.csv", "id,city,n\n1,Oslo,1\n2,Romme,1\n3,Bern,1\n", key="id")
+    md.archive("t@1.0.0")
+    with pytest.raises(TableError, match=r"synod md archive --undo t@1\.0\.0"):
+        repair(md, old, ROME, name="other")
+    md.unarchive("t@1.0.0")
+    assert repair(md, old, ROME, name="other").version.name == "other@1.0.0"
