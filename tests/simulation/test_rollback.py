@@ -23,6 +23,13 @@ def test_a_rolled_back_disk_is_detected_and_nothing_is_lost(protocol, pinned):
     assert ROLLBACK_CHECK in report.checks
 
 
+def test_a_rejected_grantor_may_have_forgotten_its_leases(pinned):
+    """A grantor's disk is rolled back to an earlier epoch, from which it enters the holder's epoch again."""
+    spec = find_protocol("bodega")
+    counters = (Simulation(plan, spec, 3).run().counters for plan in pinned.plans("bodega-rolled-back-grantor"))
+    assert any(each.get("disks rolled back") and each.get("epoch switches") for each in counters)
+
+
 def test_half_of_the_plans_without_moves_roll_back_one_disk():
     rollbacks = [rollbacks_in(seed, find_protocol("raft"), FaultProfile(moves=0.0)) for seed in range(12)]
     assert 3 <= sum(rollbacks) <= 9

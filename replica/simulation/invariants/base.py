@@ -67,7 +67,10 @@ class InvariantChecker:
         """Called instead of `sent` for a replica that peers reject because its disk was rolled back."""
 
     def inspect_leases(self, views: Mapping[ReplicaId, ProtocolView]) -> None:
-        """Called after each step of a protocol that declares `local_reads`, with all replicas that run one."""
+        """Called after each step of a protocol that declares `local_reads`, with the replicas that run one.
+
+        A replica that peers reject because its disk was rolled back is left out.
+        """
 
     def decided(
         self,

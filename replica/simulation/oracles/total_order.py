@@ -68,6 +68,8 @@ class TotalOrderOracle(Oracle):
         self._digests: dict[int, str] = {}
         self.local_readers: dict[ReplicaId, Callable[[], ProtocolView | None]] = {}
         """For each running or paused replica, a probe that returns None unless its protocol reads locally."""
+        self.rejected: set[ReplicaId] = set()
+        """The replicas on a rolled-back disk. They have forgotten their grants, but their votes do not count."""
 
     @property
     def positions(self) -> int:
@@ -84,13 +86,14 @@ class TotalOrderOracle(Oracle):
     def stopped(self, replica: ReplicaId) -> None:
         self._at.pop(replica, None)
         self.local_readers.pop(replica, None)
+        self.rejected.discard(replica)
 
     def check_local_reads(self) -> None:
         """Check the leases, and that no read could miss a delivered position if it reached any replica now."""
         views = {replica: view for replica, probe in self.local_readers.items() if (view := probe()) is not None}
         for replica, view in views.items():
             self._check_read_index(replica, view.protocol.local_read_index(view.now))
-        self.checker.inspect_leases(views)
+        self.checker.inspect_leases({replica: view for replica, view in views.items() if replica not in self.rejected})
 
     def _check_read_index(self, replica: ReplicaId, index: int | None) -> None:
         if index is None or index >= self.positions:

@@ -57,6 +57,8 @@ class MainLoop(Component):
         self._oracle = host.oracle if isinstance(host.oracle, TotalOrderOracle) else None
         if self._oracle is not None:
             self._oracle.local_readers[self.replica] = self._view_local_reader
+            if not host.is_trusted:
+                self._oracle.rejected.add(self.replica)
         self._timer_at = inf
         """When the protocol timer fires, in simulation time."""
         self._at_boundary: list[Callable[[], None]] = []
