@@ -67,8 +67,6 @@ def certs(
     wanted = sorted({*replicas, *(range(1, count + 1) if count else ())})
     renew_all = renew and not (wanted or clients or servers)
     existing = {path.stem for path in folder.glob("*.pem")}
-    if renew_all and not existing - {AUTHORITY}:
-        raise click.ClickException(f"{folder} has no certificates, so nothing was renewed: check the directory's name")
     try:
         authority = CertificateAuthority(folder, days=days)
         if renew_all:
@@ -89,6 +87,8 @@ def certs(
     if renew:
         _warn_of_first_issues(folder, existing, issued_names)
     if renew_all:
+        if not issued:
+            click.echo(printable(f"Warning: nothing was renewed in {folder}; check the directory's name"), err=True)
         for name in sorted(existing - {AUTHORITY, *issued_names}):
             warning = f"{name}.pem was not renewed, because {name}.key is missing or another CA issued it"
             click.echo(printable(f"Warning: {warning}; renew it with --replica, --client or --server"), err=True)

@@ -55,9 +55,12 @@ def test_a_renewal_without_the_key_of_the_ca_does_not_replace_the_ca():
     assert "authority.key is missing" in synod("certs . --renew --replicas 2", 1)
 
 
-def test_a_renewal_in_the_wrong_directory_fails_and_creates_no_ca():
-    assert "nothing was renewed" in synod("certs mistyped --renew", 1)
-    assert not Path("mistyped").exists()
+def test_a_renewal_of_nothing_warns_and_succeeds_because_a_script_may_issue_afterwards():
+    first, second = synod("certs new --renew"), synod("certs new --renew")
+    assert "Warning: new had no CA" in first
+    assert all("Warning: nothing was renewed in new" in output for output in (first, second))
+    synod("certs new --replica 1")
+    assert "Warning" not in synod("certs new --renew")
 
 
 def test_a_renewal_warns_if_it_creates_a_ca():
