@@ -383,7 +383,7 @@ class Connection:
             try:
                 if isinstance(outcome, SynodError):
                     if type(outcome) is Unavailable:
-                        outcome.advice = getattr(self._port, "advice", outcome.advice)
+                        outcome.advice = self._advice_for(outcome)
                     # Copy the exception for each caller: raising it attaches a traceback.
                     self._notify(tokens, [copy(outcome) for _ in tokens], failed=True)
                 else:
@@ -391,6 +391,19 @@ class Connection:
                     self._notify(tokens, outcome, failed=False)
             finally:
                 self.notifying_thread = 0
+
+    def _advice_for(self, error: Unavailable) -> str:
+        """Return what to do about a timeout.
+
+        A minority in another cluster may be a recovery's survivors, or only a reused address, so it is not fatal.
+        """
+        advice: str = getattr(self._port, "advice", error.advice)
+        if not (self._view.cluster and self._connector.mismatches.found_other_cluster):
+            return advice
+        return (
+            "a replica belongs to another cluster or release: after a recovery or a restore, restart this program "
+            f"with the new members' addresses; otherwise {advice}"
+        )
 
     def _notify(self, waiters: list[Waiter | None], results: Iterable[Any], *, failed: bool) -> None:
         for waiter, result in zip(waiters, results, strict=True):

@@ -80,6 +80,11 @@ class MismatchTracker:
         """Record a permanent rejection by ``endpoint``."""
         self._found[endpoint] = kind, reason
 
+    @property
+    def found_other_cluster(self) -> bool:
+        """True if a replica has rejected the client with `WrongCluster` since the client was last served."""
+        return any(kind is WrongCluster for kind, _ in self._found.values())
+
     def clear(self) -> None:
         """Reset after a replica has served the client."""
         self._found.clear()

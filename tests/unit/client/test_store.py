@@ -278,6 +278,23 @@ async def test_another_cluster_fails_at_once(cluster):
             await store.put("key", "value")
 
 
+async def test_a_timeout_advises_a_restart_if_the_only_replica_left_belongs_to_another_cluster(cluster):
+    def refuse(stream, hello):
+        stream.put(ServerFrame(closing=Closing(code=Code.WRONG_CLUSTER, message="this is cluster x")))
+        stream.end()
+
+    async with connected(cluster) as store:
+        await store.put("key", "value")
+        survivor, *lost = cluster.replicas
+        survivor.on_hello = refuse
+        for replica in lost:
+            replica.reachable = False
+        for replica in cluster.replicas:
+            replica.break_streams()
+        with pytest.raises(Unavailable, match=r"this is cluster x.*restart this program"):
+            await store.get("key", timeout_s=0.3)
+
+
 async def test_stale_reads_go_to_any_replica_without_a_session(cluster):
     async with connected(cluster) as store:
         await store.put("key", "value")
