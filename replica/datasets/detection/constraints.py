@@ -185,10 +185,7 @@ def operand_values(table: Table, predicate: Predicate) -> list[tuple[str, ...]]:
 
 def _infer_notations(table: Table, predicate: Predicate) -> list[Notation]:
     """Return each operand's notation. A constant, or a column that does not show its own, has that of the other."""
-    left, right = (
-        Notation.infer(table.columns[each.column].values if each.column >= 0 else ())
-        for each in (predicate.left, predicate.right)
-    )
+    left, right = (_infer_own_notation(table, each) for each in (predicate.left, predicate.right))
     in_utc = all(map(_has_zones, operand_values(table, predicate)))
     return [
         Notation(
@@ -198,6 +195,18 @@ def _infer_notations(table: Table, predicate: Predicate) -> list[Notation]:
         )
         for own, other in ((left, right), (right, left))
     ]
+
+
+def _infer_own_notation(table: Table, operand: Operand) -> Notation:
+    if operand.column < 0:
+        return Notation()
+    column = table.columns[operand.column]
+    notation = Notation.infer(column.values)
+    if notation.decimal or column.name not in table.floats:
+        return notation
+    # Unless an option declares them, floats have no thousands separators.
+    marks = (mark for mark in ",." if any(mark in value and not is_missing(value) for value in column.values))
+    return Notation(table.decimal or next(marks, ""))
 
 
 def _has_zones(values: Sequence[str]) -> bool:

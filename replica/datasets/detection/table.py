@@ -7,7 +7,8 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field, fields, replace
+from decimal import Decimal
 from typing import Any
 
 import numpy as np
@@ -48,6 +49,8 @@ class Table:
     rows: int
     decimal: str = field(default="", compare=False)
     """The decimal mark that the read options declare for the cells' text, if any."""
+    floats: frozenset[str] = field(default=frozenset(), compare=False)
+    """The columns that the source types as fractional numbers, so that ``1.125`` in them has one reading."""
 
     @classmethod
     def of(cls, source: Any) -> Table:
@@ -68,7 +71,8 @@ class Table:
             source = source.to_pydict()
         names = list(source.keys() if isinstance(source, Mapping) else source.columns)
         known = _require_distinct([str(name) for name in names])
-        return cls.from_cells(known, [[text(cell) for cell in source[name]] for name in names])
+        table = cls.from_cells(known, [[text(cell) for cell in source[name]] for name in names])
+        return replace(table, floats=frozenset(str(name) for name in names if _is_float_column(source[name])))
 
     @classmethod
     def from_cells(cls, names: Sequence[str], columns: Sequence[Sequence[str]]) -> Table:
@@ -93,9 +97,16 @@ class Table:
         return str(self.columns[column].values[self.columns[column].codes[row]])
 
 
+def _is_float_column(cells: Iterable[Any]) -> bool:
+    """Return True if the first cell with a value is a fractional number, and no cell is text."""
+    present = (cell for cell in cells if text(cell))
+    is_float = isinstance(next(present, None), float | np.floating | Decimal)
+    return is_float and not any(isinstance(cell, str) for cell in cells)
+
+
 def _restore(self: Table, state: list[Any]) -> None:
-    """Unpickle a table. Release 0.6.0 and earlier had no `decimal`."""
-    for each, value in zip(fields(self), [*state, ""], strict=False):
+    """Unpickle a table. Release 0.6.0 and earlier had no `decimal` and no `floats`."""
+    for each, value in zip(fields(self), [*state, *("", frozenset())[len(state) - 2 :]], strict=True):
         object.__setattr__(self, each.name, value)
 
 
