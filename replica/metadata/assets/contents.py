@@ -106,7 +106,8 @@ class ContentStore:
             unique: False lets an annotation have several rows per key, such as the boxes of an image.
             inherit: True takes the key and the read options that are not given from the asset's latest version.
                 Otherwise any that are left out are logged as a warning, unless ``inherit`` is False. True also
-                warns of each column that is missing or whose type has changed.
+                warns of each column that is missing or whose type has changed, and of the lines that an inherited
+                ``skip_rows`` skips. It refuses the data if those lines are evidently part of the table.
 
         Raises:
             InvalidValue: the asset is of another kind.
@@ -147,10 +148,11 @@ class ContentStore:
             if key is None and previous.manifest.key:
                 columns, unique = previous.manifest.key, unique and previous.manifest.unique
         explain_errors = previous.explain_errors(own_options) if inherit else nullcontext()
+        check = partial(previous.check_skipped_rows, own_options) if inherit else None
         with explain_errors, self._progress_bar(f"uploading {name}") as progress:
             store_data = partial(write, options=options, storage_options=storage_options, progress=progress)
             location, found, manifest = await asyncio.to_thread(
-                store_data, data, name, uri=uri, key=columns, unique=unique
+                store_data, data, name, uri=uri, key=columns, unique=unique, check=check
             )
         if copy is None and (note := in_place_note(data, location)):
             _log.warning("%s. Pass copy=True to publish a copy, or copy=False", note)

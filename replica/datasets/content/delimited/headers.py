@@ -61,6 +61,14 @@ def is_evident_header(first: Row, body: Sequence[Row]) -> bool:
     return any(kind and cell not in _NULL_VALUES and classify_cell(cell) != kind for cell, _, kind in columns)
 
 
+def is_evident_data(row: Row, body: Sequence[Row]) -> bool:
+    """Return True if the row is as wide as the body, and has numbers, dates or the like in the same columns."""
+    if not body or len(row) != len(body[0]) or 2 * count_filled(row) <= len(row) or is_evident_header(row, body):
+        return False
+    columns = _profile_columns(row, body)
+    return any(kind and classify_cell(cell) == kind and not _YEAR.fullmatch(cell) for cell, _, kind in columns)
+
+
 def find_header(rows: Sequence[Row], options: ReadOptions, warn: Warn) -> tuple[int, list[str]]:
     """Return the index of the first data row, and the column names, which may be empty."""
     header = False if options.header is None and options.names is not None else options.header

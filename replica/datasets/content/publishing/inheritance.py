@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import logging
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, Final, NoReturn
 
@@ -15,11 +15,14 @@ from replica.datasets.content.errors import ContentError, NotATable, WrongKey
 from replica.datasets.content.manifest import MANIFEST, File, Manifest
 from replica.datasets.content.options import ReadOptions, read_options
 from replica.datasets.interfaces import Artifact
+from replica.text.plurals import counted
 
 _log = logging.getLogger("synod.datasets")
 
 LISTED_COLUMNS_MAX: Final = 10
 """How many missing columns a warning names."""
+QUOTED_LINES_MAX: Final = 5
+QUOTED_CHARACTERS_MAX: Final = 80
 
 
 class Predecessor:
@@ -73,6 +76,39 @@ class Predecessor:
             if note := self._describe_inherited(given):
                 error.args = (f"{error}{note}",)
             raise
+
+    def check_skipped_rows(
+        self, given: ReadOptions | Mapping[str, Any] | None, new: Manifest, open_file: Callable[[File], Any]
+    ) -> None:
+        """Log the lines that an inherited ``skip_rows`` skips. Raises `NotATable` if they belong to the table."""
+        if self._version is None or not (count := self._omitted(read_options(given)).get("skip_rows")):
+            return
+        from replica.datasets.content.delimited.headers import fill_names
+        from replica.datasets.content.publishing.skipped_rows import read_skipped_rows
+
+        options, table, names = self.complete(given), _table_manifest(new), tuple(_column_types(self.manifest))
+        has_header = options.header
+        if has_header is None:
+            was_unnamed = names[:2] == fill_names(["", ""])[: len(names)]  # an index alone may have no name
+            has_header = options.names is None and not table.form.get("text") and not was_unnamed
+        lines = "line 1" if count == 1 else f"lines 1 to {count}"
+        files = []
+        for each in read_skipped_rows(table, open_file, count):
+            files.append(f"{lines} of {each.file}: {_quote_rows(each.skipped)}")
+            if each.belong_to_table(names, has_header=has_header):
+                raise NotATable(
+                    f"skip_rows={count} would drop the table's header or rows, in {files[-1]}. Nothing was published. "
+                    "Set skip_rows (--skip-rows) to the number of lines to skip in this file, which may be 0"
+                )
+        if files:
+            others = f", and the same lines of {counted(len(files) - 1, 'other file')}" if files[1:] else ""
+            _log.warning(
+                "skip_rows=%d, inherited from %s, skipped %s%s. Set skip_rows (--skip-rows) to confirm or change that",
+                count,
+                self._version.name,
+                files[0],
+                others,
+            )
 
     def warn_of_changed_columns(self, given: ReadOptions | Mapping[str, Any] | None, new: Manifest) -> None:
         """Log the predecessor's columns that are missing, and each whose type differs unless the caller declared it."""
@@ -130,10 +166,22 @@ def _format_options(options: Mapping[str, Any]) -> str:
     return ", ".join(f"{name}={value!r}" for name, value in options.items())
 
 
+def _quote_rows(rows: list[list[str]]) -> str:
+    texts = [",".join(row).rstrip(",") for row in rows[:QUOTED_LINES_MAX]]
+    quoted = [repr(text[:QUOTED_CHARACTERS_MAX]) + ("..." if text[QUOTED_CHARACTERS_MAX:] else "") for text in texts]
+    return (", ".join(quoted) or "no text") + (" and others" if rows[QUOTED_LINES_MAX:] else "")
+
+
+def _table_manifest(manifest: Manifest) -> Manifest:
+    """Return the manifest of a version's table, or of its samples' metadata."""
+    if manifest.samples is not None and manifest.samples.metadata is not None:
+        return msgspec.structs.replace(manifest.samples.metadata, files=manifest.files)
+    return manifest
+
+
 def _column_types(manifest: Manifest) -> dict[str, str]:
     """Return the types of a table's columns, or of those of its samples' metadata. No file is read."""
-    if manifest.samples is not None and manifest.samples.metadata is not None:
-        manifest = msgspec.structs.replace(manifest.samples.metadata, files=manifest.files)
+    manifest = _table_manifest(manifest)
     if not manifest.format:
         return {}
     from replica.datasets.content.tables.table import Table

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import tempfile
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -54,6 +54,9 @@ from replica.datasets.content.storage.sources import (
 if TYPE_CHECKING:
     from replica.datasets.interfaces import Artifact
 
+Check = Callable[[Manifest, Callable[[File], Any]], None]
+"""Receives a new manifest and a function that opens its files. It raises to refuse the data."""
+
 
 def write(
     data: Any,
@@ -66,6 +69,7 @@ def write(
     options: ReadOptions | Mapping[str, Any] | None = None,
     storage_options: Mapping[str, Any] | None = None,
     progress: Progress | None = None,
+    check: Check | None = None,
 ) -> tuple[str, str, Manifest]:
     """Store data, and return its URI, digest and manifest. Each guess issues a `DataWarning`.
 
@@ -79,6 +83,7 @@ def write(
         options: how the files are read as a table.
         storage_options: passed to fsspec; not stored.
         progress: called with the bytes copied and the total.
+        check: called before any file is copied.
 
     Raises:
         NoData: there is nothing at the path.
@@ -87,7 +92,14 @@ def write(
         ContentError: also `NotATable`, `TooManyParts`, `AccessDenied`, `Unavailable` and `WriteFailed`.
     """
     publisher = Publisher(
-        name, tuple(key), read_options(options), cache or Cache(), storage_options, unique=unique, progress=progress
+        name,
+        tuple(key),
+        read_options(options),
+        cache or Cache(),
+        storage_options,
+        unique=unique,
+        progress=progress,
+        check=check,
     )
     if isinstance(data, str | os.PathLike):
         uri, digest, manifest = publisher.publish_path(os.fspath(data), uri)
@@ -111,8 +123,9 @@ class Publisher:
         *,
         unique: bool,
         progress: Progress | None = None,
+        check: Check | None = None,
     ) -> None:
-        self._unique, self._progress = unique, progress
+        self._unique, self._progress, self._check = unique, progress, check
         self._name, self._key, self._options, self._cache, self._storage = name, key, options, cache, storage
 
     def publish_frame(self, data: Any, uri: str) -> tuple[str, str, Manifest]:
@@ -195,6 +208,8 @@ class Publisher:
             manifest = describe(files, open_file, self._options, directory=listing is not None)
         except NotATable as error:
             raise NotATable(f"{error}. Nothing was published; the format 'files' publishes the raw bytes") from None
+        if self._check is not None:
+            self._check(manifest, open_file)
         if self._key:
             _check_key(manifest, open_file, self._key, origin.uri, unique=self._unique)
         warnings = (*(listing.warnings if listing else ()), *manifest.warnings)

@@ -77,6 +77,11 @@ class Sheet:
         found = [[_text(value, timed=index in timed) for index, value in enumerate(row)] for row in rows]
         return [row for row in found if any(row)] if drop_empty else found
 
+    def first_rows(self, count: int) -> list[list[str]]:
+        """Return up to ``count`` rows from the top of the sheet, including the empty ones above its first cell."""
+        rows = [[_text(value) for value in row] for row in self._values[: max(count - self._offset, 0)]]
+        return [[] for _ in range(min(self._offset, count))] + rows
+
     def text_columns(self, start: int) -> set[int]:
         """Return the columns with cells stored as text. They stay text even if they look like numbers."""
         absent = {"", *MISSING}

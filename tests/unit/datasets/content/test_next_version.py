@@ -106,9 +106,9 @@ def test_a_new_type_in_a_frame_is_not_blamed_on_a_spreadsheet(md, caplog):
 def test_inheriting_warns_of_lost_columns_and_names_the_inherited_options(md, tmp_path, caplog):
     (path := tmp_path / "t.csv").write_text("January\nname,city\nAnn,Oslo\nBo,Rome\n")
     publish(md, data=path, options={"skip_rows": 1, "header": True})
-    path.write_text("name,city\nAnn,Oslo\nBo,Rome\n")
+    path.write_text("February\nwho,town\nAnn,Oslo\nBo,Rome\n")
     publish(md, data=path, inherit=True, options={"header": True})
-    assert caplog.messages == [
+    assert caplog.messages[1:] == [
         (
             "the new version lacks 2 of the 2 columns of d@1.0.0: 'name', 'city'. "
             "It was read with skip_rows=1, inherited from d@1.0.0: pass other values if the file's layout has changed"
@@ -129,3 +129,53 @@ def test_an_error_names_the_inherited_options(md, tmp_path, error, types):
     path.write_text("id,zip\n1,10115\n2,80331\n")
     with pytest.raises(error, match=r"read with separator=';'.*, inherited from d@1\.0\.0"):
         publish(md, data=path, inherit=True)
+
+
+VISITS = "name,visits\nAnn,1\nBo,2\nCy,3\nDi,4\n"
+NAMES = {"names": ["who", "n"]}
+
+
+@pytest.mark.parametrize("suffix", ["csv", "xlsx"])
+@pytest.mark.parametrize(
+    ("table", "options", "override"),
+    [
+        (VISITS, {"skip_rows": 2}, 0),
+        ("name,city\nAnn,Oslo\nBo,Rome\nCy,Bern\nDi,Wien\n", {"skip_rows": 2, "header": True}, 0),
+        (VISITS, {"skip_rows": 2, "header": True, **NAMES}, 0),
+        (VISITS, {"skip_rows": 3, **NAMES}, 1),
+        (VISITS, {"skip_rows": 3, "names": ["name", "visits"]}, 1),
+    ],
+)
+def test_an_inherited_skip_rows_never_drops_rows(md, tmp_path, caplog, *, suffix, table, options, override):
+    path = tmp_path / f"t.{suffix}"
+
+    def write(text):
+        if suffix == "csv":
+            path.write_text(text)
+            return
+        with pytest.importorskip("xlsxwriter").Workbook(path) as book:
+            sheet = book.add_worksheet()
+            for number, line in enumerate(text.splitlines()):
+                sheet.write_row(number, 0, line.split(","))
+
+    write(f"January\nmade,today\n{table}")
+    publish(md, data=path, options=options)
+    write(f"February\nmade,today\n{table}")
+    assert len(md.open(publish(md, data=path, inherit=True))) == 4
+    assert f"skipped lines 1 to {options['skip_rows']} of t.{suffix}: 'February', 'made,today'" in caplog.text
+    write(table)
+    with pytest.raises(NotATable, match=r"Nothing was published.*--skip-rows"):
+        publish(md, data=path, inherit=True)
+    assert len(md.open(publish(md, data=path, inherit=True, options={"skip_rows": override}))) == 4
+
+
+def test_an_inherited_skip_rows_is_checked_in_every_file(md, tmp_path, caplog):
+    (directory := tmp_path / "parts").mkdir()
+    for name in "ab":
+        (directory / f"{name}.csv").write_text(VISITS)
+    publish(md, data=directory, options={"skip_rows": 1, **NAMES})
+    publish(md, data=directory, inherit=True)
+    assert "line 1 of a.csv: 'name,visits', and the same lines of 1 other file" in caplog.text
+    (directory / "b.csv").write_text(VISITS.partition("\n")[2])
+    with pytest.raises(NotATable, match=r"line 1 of b\.csv: 'Ann,1'"):
+        publish(md, data=directory, inherit=True)
