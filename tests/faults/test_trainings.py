@@ -96,6 +96,49 @@ def test_sigterm_uploads_the_last_media_of_the_owner_and_of_a_worker(lab):
     assert lab.md.get(run).state == "CANCELED"
 
 
+def test_sigterm_ends_a_process_that_was_writing_a_log_message_while_an_upload_fails(lab):
+    training = lab.start("""
+        import logging
+        from replica.metadata.tracking.artifacts import file_queue
+        from replica.metadata.tracking.processes import owner
+
+        def fail(*arguments):
+            raise OSError("the storage is down")
+        file_queue.FileUploader.upload, file_queue.LINGER_S = fail, 90
+        owner.TERMINATION_TIMEOUT_S = 1.0
+        signal.alarm(15)  # ends a deadlock
+        with synod.start_run() as run:
+            logging.getLogger().addHandler(handler := logging.StreamHandler())
+            run.log({"last": synod.Table({"x": [1]})})
+            with handler.lock:
+                os.kill(os.getpid(), signal.SIGTERM)
+                time.sleep(90)
+    """)
+    assert training.wait() == -signal.SIGTERM, training.stderr
+    assert lab.spooled()
+
+
+def test_sigterm_ends_a_process_that_was_writing_media_to_the_spool(lab):
+    training = lab.start("""
+        from replica.metadata.tracking.artifacts import file_queue
+
+        def terminate(log, number):
+            with log._lock:
+                os.kill(os.getpid(), signal.SIGTERM)
+                time.sleep(90)
+        file_queue.LINGER_S = 90
+        signal.alarm(15)  # ends a deadlock
+        with synod.start_run() as run:
+            say(run.id)
+            run.log({"first": synod.Table({"x": [1]})})
+            file_queue.LogWriter.require_format = terminate
+            run.log({"second": synod.Table({"x": [1]})})
+    """)
+    run = int(training.read_line())
+    assert training.wait() == -signal.SIGTERM, training.stderr
+    assert [name.partition("+")[0] for name in lab.md.files(run)] == ["tables/first"]
+
+
 @slow
 @pytest.mark.parametrize("program", ["threads", "asyncio"])
 def test_sigterm_in_the_middle_of_logging_loses_nothing(lab, program):

@@ -121,11 +121,15 @@ class FileQueue:
                 raise UploadFailed("the run has ended")
             if self.log is None:
                 self.log, self._end = self._create_log(), Cursor()
-            self.log.require_format(MEDIA_FORMAT)
             schedule = _Schedule(0, background=True)
             if self.outage or self._media_failing:  # they are retried together
                 self._retry_at = schedule.due_at = self._next_media_retry()
-            self._enqueue(self.log, FileCopies(self.log.path).add_content(record, content), schedule)
+            self._copying += 1  # a signal handler's `wait` releases the lock, and the log must stay open meanwhile
+            try:
+                self.log.require_format(MEDIA_FORMAT)
+                self._enqueue(self.log, FileCopies(self.log.path).add_content(record, content), schedule)
+            finally:
+                self._copying -= 1
             if not (schedule.due_at or self._linger_until):
                 self._linger_until = now() + LINGER_S
                 self._changed.notify_all()
@@ -259,13 +263,13 @@ class FileQueue:
         except (Exception, asyncio.CancelledError, concurrent.futures.CancelledError) as error:  # noqa: BLE001 - retried
             logger.debug("files were not uploaded", exc_info=True)
             reason = getattr(error, "reason", str(error)) or "the store does not answer"
+            if not self._closed:  # outside the lock, as in `_on_result`
+                self._warn_once("storage", f"{reason}. Artifacts are kept in the spool until it can be written.")
             with self._changed:
                 self.outage, self._in_flight, self._retry_at = True, None, now() + RETRY_S
                 for file in files:
                     if (schedule := self._files.get(file)) is not None:
                         file.error, schedule.due_at = reason, self._retry_at
-                if not self._closed:
-                    self._warn_once("storage", f"{reason}. Artifacts are kept in the spool until it can be written.")
                 self._changed.notify_all()
 
     def _begin_if_due(self, file: WaitingFile) -> bool:
@@ -276,6 +280,13 @@ class FileQueue:
             return is_due
 
     def _on_result(self, file: WaitingFile) -> None:
+        is_media = file.record.step is not None
+        # Warn outside the lock: a signal handler needs it, and may have interrupted a thread that holds logging's lock.
+        if not file.done and (schedule := self._files.get(file)) is not None:
+            if is_media:
+                self._warn_once("media", f"{file.error}. Media are kept in the spool and retried.")
+            elif schedule.background:
+                self._warn_once(f"file {file.record.name}", f"{file.error}. It is kept in the spool and retried.")
         with self._changed:
             if file is self._in_flight:
                 self._in_flight = None
@@ -284,19 +295,15 @@ class FileQueue:
             if self.outage:
                 self.outage = False
                 self.retry()
-            is_media = file.record.step is not None
             self._media_failing = not file.done if is_media else self._media_failing
             if file.done:
                 del self._files[file]
                 self._remove_drained_log()
             elif is_media:
                 self._retry_at = schedule.due_at = self._next_media_retry()
-                self._warn_once("media", f"{file.error}. Media are kept in the spool and retried.")
             else:
                 schedule.backoff_s = min(max(RETRY_S, 2 * schedule.backoff_s), RETRY_MAX_S)
                 schedule.due_at = now() + schedule.backoff_s
-                if schedule.background:
-                    self._warn_once(f"file {file.record.name}", f"{file.error}. It is kept in the spool and retried.")
             self._changed.notify_all()
 
     def _remove_drained_log(self) -> None:
