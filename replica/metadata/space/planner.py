@@ -251,15 +251,15 @@ class Planner:
         if scope.cascade or (scope.keep != "nothing" and isinstance(obj, Execution)):
             return None
         outputs = [output for output in self._remaining(node, EdgeCode.OUTPUTS) if output.obj.type not in _LOGGED_TYPES]
-        parts = [f"{output.obj.label}, which it produced" for output in outputs]
-        parts += [
-            f"{part.obj.label}, which belongs to it"
-            for part in self._remaining(node, EdgeCode.CHILD_RUNS, EdgeCode.MEMBERS, EdgeCode.CHILD_CONTEXTS)
-        ]
-        parts += ["its traces"] if node.has_traces else []
-        if not parts:
+        members = self._remaining(node, EdgeCode.CHILD_RUNS, EdgeCode.MEMBERS, EdgeCode.CHILD_CONTEXTS)
+        parts = [(output.obj, "which it produced") for output in outputs]
+        parts += [(member.obj, "which belongs to it") for member in members]
+        traces = ["its traces"] if node.has_traces else []
+        if not parts and not traces:
             return None
-        error = referenced(label, parts, remedy="cascade=True (--cascade) deletes them too")
+        shown = [f"{part.label}, {relation}" for part, relation in parts]
+        error = referenced(label, shown + traces, remedy="cascade=True (--cascade) deletes them too")
+        error.by = (*(f"{part.id}, {relation}" for part, relation in parts), *traces)  # programs read the ids
         error.advice = "pass that option, or delete them first"
         return error
 

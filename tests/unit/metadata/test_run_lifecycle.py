@@ -84,6 +84,7 @@ def test_runs_can_be_nested(lab):
         lab.delete(search.id)
     assert "Train:trial 1" in str(refused.value)
     assert "aliases" not in str(refused.value)
+    assert f"{trial.id}, which belongs to it" in refused.value.by
 
 
 def test_deletion_removes_the_points_and_frees_the_name(lab):
