@@ -212,13 +212,13 @@ def _read_table(path: Path) -> pd.DataFrame:
     rows = content["data"]
     frame = pd.DataFrame(rows, columns=content["columns"], index=content.get("index"))
     for position, cells in enumerate(zip(*rows, strict=False)):
-        # JSON has no infinities, so they are stored as text. Beside numbers, that text is a number.
+        # JSON has no infinities, so they are stored as text. Beside floats, that text is a number.
         present = [cell for cell in cells if cell is not None]
         finite = [cell for cell in present if cell not in ("inf", "-inf")]
         types = set(map(type, finite))
-        if finite and len(finite) < len(present) and types <= {int, float}:
+        if float in types and len(finite) < len(present) and types <= {int, float}:
             frame.isetitem(position, frame.iloc[:, position].astype("float64"))
-        elif types == {int} and len(present) < len(cells) and max(map(abs, finite)) > EXACT_FLOAT_MAX:
+        elif types == {int} and len(finite) == len(present) < len(cells) and max(map(abs, finite)) > EXACT_FLOAT_MAX:
             # A missing value has made them floats.
             frame.isetitem(position, pd.array(cells, "Int64" if max(map(abs, finite)) < 2**63 else object))
     return frame

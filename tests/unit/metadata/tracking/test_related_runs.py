@@ -205,6 +205,7 @@ def test_a_table_keeps_its_row_labels_infinities_and_large_integers(job):
             "loss": [0.5, float("inf"), None, -float("inf")],
             "id": pd.array([2**60 + 1, None, 3, 4], "Int64"),
             "word": ["inf", "inf", "-inf", "inf"],
+            "norm": ["inf", 2**60 + 1, 1, 2],
         }
     )
     tables = {"all": frame, "wrong": frame.iloc[[3, 0, 1]], "joined": pd.concat([frame, frame])}
