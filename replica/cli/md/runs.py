@@ -194,7 +194,7 @@ def metrics(*, ref: str, name: str | None, plot: bool, at: int | None, as_json: 
     with open_metadata(as_json=as_json, **connection) as metadata:
         found = find_object(metadata, ref, at=at)
         # A model is often named like its run. It is meant only if it has metrics of its own.
-        if found.kind != "execution" and not metadata.summaries([found], at=at)[found.id]:
+        if found.kind != "execution" and not metadata.metric_names(found, at=at):
             found = find_object(metadata, ref, at=at, prefer_run=True)
         warn_of_hidden_run(metadata, ref, found, at=at)
         summaries = metadata.summaries([found], at=at)[found.id] if name is None else {}

@@ -7,6 +7,8 @@ from click.testing import CliRunner
 
 import synod
 from replica.cli import main
+from replica.metadata import StaleRevision
+from replica.metadata.metrics.summaries import SummaryStore
 from replica.metadata.query import suggestions
 
 
@@ -42,6 +44,18 @@ def test_a_model_with_metrics_of_its_own_keeps_its_name(endpoints):
     result = command("metrics", "resnet", "--json")
     assert list(json.loads(result.stdout)) == ["acc"]
     assert "synod.run:resnet" in result.stderr
+
+
+def test_a_models_points_are_read_at_a_revision_without_summaries(endpoints, monkeypatch):
+    async def refuse(*_):
+        raise StaleRevision("the revision precedes the upgrade to summaries")
+
+    with synod.connect(endpoints) as store:
+        md = synod.Metadata(store)
+        md.log_metrics(md.lookup("resnet"), {"acc": [(0, 0.9)]})
+        revision = md.revision()
+    monkeypatch.setattr(SummaryStore, "with_summaries", refuse)
+    assert json.loads(command("metrics", "resnet", "acc", "--at", str(revision), "--json").stdout)[0]["value"] == 0.9
 
 
 def test_a_name_of_a_run_and_a_model_tags_the_model_with_a_warning(endpoints):
