@@ -106,7 +106,8 @@ def _is_float_column(cells: Iterable[Any]) -> bool:
 
 def _restore(self: Table, state: list[Any]) -> None:
     """Unpickle a table. Release 0.6.0 and earlier had no `decimal` and no `floats`."""
-    for each, value in zip(fields(self), [*state, *("", frozenset())[len(state) - 2 :]], strict=True):
+    defaults: list[Any] = ["", frozenset()]
+    for each, value in zip(fields(self), [*state, *defaults[len(state) - 2 :]], strict=True):
         object.__setattr__(self, each.name, value)
 
 
