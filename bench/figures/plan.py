@@ -67,7 +67,7 @@ PLAN: Final = (
         "--scale 0.5",
     ),
     Measurement(
-        "keys", 60, f"{_MICRO}scale --keys 1000000 --only memory restart replace backup disk --json", "--keys 2000"
+        "keys", 110, f"{_MICRO}scale --keys 1000000 --only memory restart replace backup disk --json", "--keys 2000"
     ),
     Measurement(
         "calibration",

@@ -4,7 +4,7 @@
 
 - *restart*: from starting a replica after ``kill -9`` until it serves;
 - *replace*: the duration of ``synod member replace``;
-- *backup*: the duration of ``synod backup``;
+- *backup*: the median duration of several runs of ``synod backup``;
 - *disk*: the largest data directory, including log and snapshots, relative to the size of all keys and values. It is
   larger while a snapshot is being written;
 - *memory*, if ``--only`` names it: the largest resident size of a replica, with mapped files.
@@ -18,6 +18,7 @@ from __future__ import annotations
 import argparse
 import json
 import random
+import statistics
 import subprocess
 import sys
 import tempfile
@@ -30,6 +31,9 @@ from deploy import Cluster
 from replica.system.children import python_command
 
 POLL_S = 0.2
+
+BACKUPS = 5
+"""The first backup after loading competes with the replicas' snapshots and merges, and can take three times as long."""
 
 PARTS = ("restart", "replace", "backup", "disk")
 
@@ -107,13 +111,16 @@ class LoadedCluster:
         return seconds, f"replica {follower}, a follower"
 
     def backup(self) -> tuple[float, str]:
-        """Seconds that ``synod backup`` takes."""
+        """The median of the seconds that ``synod backup`` takes."""
         with tempfile.TemporaryDirectory(dir=self._cluster.folder) as directory:
             file = Path(directory) / "all.backup"
             command = python_command("-m", "replica.cli", "backup", str(file))
             command += ["--endpoints", ",".join(self._cluster.endpoints)]
-            seconds = timed(lambda: subprocess.run(command, check=True, stdout=subprocess.DEVNULL))
-            return seconds, f"{file.stat().st_size >> 20} MiB"
+            durations = []
+            for _ in range(BACKUPS):
+                file.unlink(missing_ok=True)
+                durations.append(timed(lambda: subprocess.run(command, check=True, stdout=subprocess.DEVNULL)))
+            return statistics.median(durations), f"{file.stat().st_size >> 20} MiB"
 
 
 def main() -> None:
