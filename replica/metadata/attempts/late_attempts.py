@@ -10,7 +10,6 @@ import logging
 import math
 from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping, Sequence
-from functools import partial
 from itertools import filterfalse
 from typing import Final
 
@@ -24,9 +23,7 @@ from replica.metadata.backend import Backend
 from replica.metadata.metrics.archive import Entry, PointArchive
 from replica.metadata.metrics.names import is_system_metric
 from replica.metadata.model import PURGED, Artifact
-from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.keys import ArchiveSection, EdgeCode
-from replica.metadata.storage.transaction import TransactionBuilder
 
 _logger: Final = logging.getLogger("synod.tracking")
 
@@ -137,11 +134,11 @@ class _MergePlanner:
         edit.write(dict.fromkeys(history.section(ArchiveSection.LATE)))
         # Media are objects, which no journal covers. They change first, so that a repetition finds what is left.
         await self._merge_media(media, placed, merge)
-        await self._move_versions(placed)
+        await self._warn_of_versions(placed)
         return edit
 
-    async def _move_versions(self, placed: Sequence[StoredAttempt]) -> None:
-        """Move the default steps of versions with their attempts, and name the versions that stay behind."""
+    async def _warn_of_versions(self, placed: Sequence[StoredAttempt]) -> None:
+        """Name the versions of the attempts whose default steps move. A version does not say if its step was one."""
         history = self._history
         shifts = {
             new.id: (new.first_step or 0) - old.first_step
@@ -150,17 +147,10 @@ class _MergePlanner:
         }
         if not shifts:
             return
-        names, first_steps = defaultdict(list), {attempt.id: attempt.first_step or 0 for attempt in placed}
+        names = defaultdict(list)
         for output in await self._backend.reader.neighbours(history.run, EdgeCode.OUTPUTS, history.revision, Artifact):
-            if output.step is None or output.state == PURGED:
-                continue
-            attempt = find_owner(output, history.attempts).id
-            if DEFAULT_STEP_PROPERTY not in output.custom:
-                names[attempt].append(output.name or output.label)
-            elif attempt in shifts:
-                step = first_steps[attempt] + output.custom[DEFAULT_STEP_PROPERTY]
-                await self._backend.db.transact("update", partial(self._write_step, output.id, step), reading=True)
-                self._progress()
+            if output.step is not None and output.state != PURGED:
+                names[find_owner(output, history.attempts).id].append(output.name or output.label)
         with_defaults = {entry.attempt for name in self._defaults.names for entry in self._defaults.entries(name)}
         for attempt in sorted(shifts.keys() & names.keys() & with_defaults):
             _logger.warning(
@@ -170,12 +160,6 @@ class _MergePlanner:
                 shifts[attempt],
                 ", ".join(names[attempt]),
             )
-
-    async def _write_step(self, identity: int, step: int, txn: TransactionBuilder) -> None:
-        if item := await txn.get(self._backend.keys.object(identity)):
-            before = decode_object(item)
-            assert isinstance(before, Artifact)
-            await self._backend.writer.replace(txn, before, replace(before, step=step))
 
     async def _read_metric(self, name: str) -> tuple[list[Entry], list[Entry], list[bool]]:
         """Return the stored and the late points, and for each of them whether it has a default step."""

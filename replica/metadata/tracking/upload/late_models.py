@@ -17,7 +17,6 @@ from replica.metadata.assets.aliases import decode_change, decode_stamp
 from replica.metadata.assets.ordering import AliasChange, Stamp
 from replica.metadata.assets.references import LATEST
 from replica.metadata.attempts.later_values import move_notes
-from replica.metadata.attempts.media import DEFAULT_STEP_PROPERTY
 from replica.metadata.attempts.records import StoredAttempt
 from replica.metadata.attempts.version_metrics import VersionMetrics
 from replica.metadata.backend import Backend
@@ -98,8 +97,6 @@ class OutputRegistrar:
             await backend.models.write_output(txn, run, aside or name, None, **fields)
             return
         fields |= {"stamp": own.stamp, "requested_at": own.requested_at if is_late or own.requested_at else None}
-        if self._replay and record.checkpoint.relative and fields.get("step") is not None:
-            fields["properties"] = fields["properties"] | {DEFAULT_STEP_PROPERTY: record.checkpoint.step}
         version = (await backend.models.write_output(txn, run, name, aliases, **fields)).name
         self._uncommitted = dict.fromkeys([*record.aliases, latest], "")
         withheld = [alias for alias in record.aliases if alias not in aliases]

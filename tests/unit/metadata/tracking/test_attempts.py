@@ -211,20 +211,18 @@ async def test_every_order_of_syncs_gives_the_same_attempts(job, monkeypatch, tm
         assert states[-1] == states[0], order
 
 
-def test_the_default_step_of_a_version_follows_an_attempt_that_arrives_late(job, monkeypatch, tmp_path, caplog):
+def test_a_version_that_stays_behind_the_default_steps_of_its_attempt_is_named(job, monkeypatch, tmp_path, caplog):
     (weights := tmp_path / "weights").write_text("w")
     for number in (1, 2):
         monkeypatch.setenv("SYNOD_SPOOL", str(tmp_path / str(number)))
         run = job.start(offline=True)
         run.log_metrics({"loss": number})
         run.log_model(weights, f"net{number}")
-        run.log_model(weights, f"named{number}", step=0)
         run.finish(PREEMPTED)
     job.sync(tmp_path / "2")
     job.sync(tmp_path / "1")
     assert [point.step for point in job.md.metric(job.run, "loss")] == [0, 1]
-    assert [job.md.model_versions(name)[0].step for name in ("net1", "net2", "named2")] == [0, 1, 0]
-    assert "have moved by 1, but the steps of named2@1 have not" in caplog.text
+    assert "have moved by 1, but the steps of net2@1 have not" in caplog.text
 
 
 def test_default_steps_of_media_follow_an_attempt_that_arrives_late(job, monkeypatch, tmp_path):
