@@ -122,6 +122,7 @@ def test_the_metadata_store_is_written_against_the_client_alone():
         "replica.client",
         "replica.kv.operations",
         "replica.text.output",
+        "replica.text.plurals",
         "replica.system.children",
         "replica.extras",
         "replica.files.textfiles",
