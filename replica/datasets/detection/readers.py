@@ -31,6 +31,9 @@ from replica.files.textfiles import read_text
 CELLS_MAX: Final = 20_000_000
 """Larger tables are rejected."""
 
+_FRACTIONAL_TYPES: Final = ("halffloat", "float", "double", "decimal")
+"""How the names of Arrow's types of fractional numbers begin. This module works without Arrow."""
+
 
 def read_table(path: str | Path | Data, options: ReadOptions | Mapping[str, Any] | None = None) -> Table:
     """Read a table from a file or URL. A guessed format emits a `DataWarning`, which ``options`` can prevent.
@@ -59,14 +62,12 @@ def read_table(path: str | Path | Data, options: ReadOptions | Mapping[str, Any]
 
 
 def _read_version(data: Data) -> Table:
-    import pyarrow as pa
-
     if (cells := len(data.schema.names) * len(data)) > CELLS_MAX:
         raise TableError(f"{data.name}: has {cells} cells, more than {CELLS_MAX}: use a split or a subset")
     rows = data._verbatim().to_arrow()
     columns = [[_normalized(text(cell)) for cell in column.to_pylist()] for column in rows.columns]
     table = Table.from_cells([_normalized(name) for name in rows.column_names], columns)
-    floats = (each.name for each in data.schema if pa.types.is_floating(each.type) or pa.types.is_decimal(each.type))
+    floats = (each.name for each in data.schema if str(each.type).startswith(_FRACTIONAL_TYPES))
     table = replace(table, floats=frozenset(map(_normalized, floats)))
     manifest = data._base._table_manifest
     return table if data._joined_tables else _with_decimal(table, manifest.options, manifest.format)
