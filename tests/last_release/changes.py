@@ -9,6 +9,7 @@ from typing import Annotated
 import msgspec
 
 LISTINGS = Path(__file__).parents[1] / "formats"
+PACKAGES = ("bench", "deploy", "replica", "synod")
 
 
 class LeftOut(msgspec.Struct, forbid_unknown_fields=True):
@@ -59,6 +60,8 @@ def public_places():
 def exists(place):
     try:
         pkgutil.resolve_name(place) if ":" in place else importlib.import_module(place)
+    except ModuleNotFoundError as error:  # a module exists even if its optional library is not installed
+        return error.name.partition(".")[0] not in {*PACKAGES, place.partition(":")[0].partition(".")[0]}
     except (ImportError, AttributeError):
         return False
     return True
