@@ -151,9 +151,11 @@ def warn_of_guesses(table: Table, constraint: Constraint) -> None:
         guesses: list[int] = []
         operands, notations = (predicate.left, predicate.right), _infer_notations(table, predicate)
         for operand, texts, notation in zip(operands, operand_values(table, predicate), notations, strict=True):
+            # A constant is written for its column. That two columns share a notation is only a guess.
+            known = notation if operand.column < 0 else _infer_own_notation(table, operand)
             for value in texts:
                 key = notation.sort_key(value)
-                is_guess = notation.is_ambiguous(value)
+                is_guess = known.is_ambiguous(value)
                 if operand.column < 0 and re.fullmatch(r"[+-]?\d+\.\d+", value):  # typed with a decimal point?
                     is_guess = float(key) != float(value)
                 if is_guess:
@@ -198,15 +200,17 @@ def _infer_notations(table: Table, predicate: Predicate) -> list[Notation]:
 
 
 def _infer_own_notation(table: Table, operand: Operand) -> Notation:
+    """Return the notation that a column's values show, or else the options or its type."""
     if operand.column < 0:
         return Notation()
     column = table.columns[operand.column]
     notation = Notation.infer(column.values)
-    if notation.decimal or column.name not in table.floats:
-        return notation
-    # Unless an option declares them, floats have no thousands separators.
-    marks = (mark for mark in ",." if any(mark in value and not is_missing(value) for value in column.values))
-    return Notation(table.decimal or next(marks, ""))
+    decimal = notation.decimal or table.decimal
+    if not decimal and column.name in table.floats:
+        # Unless an option declares them, floats have no thousands separators.
+        ambiguous = "".join(filter(notation.is_ambiguous, column.values))
+        decimal = next((mark for mark in ",." if mark in ambiguous), "")
+    return Notation(decimal, notation.day_first)
 
 
 def _has_zones(values: Sequence[str]) -> bool:

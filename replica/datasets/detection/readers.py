@@ -18,7 +18,7 @@ from typing import Any, Final
 from replica.datasets.content.data import Data
 from replica.datasets.content.errors import NotATable, warn_about
 from replica.datasets.content.options import ReadOptions, Warn, read_options
-from replica.datasets.content.tables.cells import read_cells
+from replica.datasets.content.tables.cells import float_fields, read_cells
 from replica.datasets.content.tables.formats import SUFFIXES, suffix_of
 from replica.datasets.detection.findings import Finding
 from replica.datasets.detection.label_reader import LabelReader
@@ -31,9 +31,6 @@ from replica.files.textfiles import read_text
 CELLS_MAX: Final = 20_000_000
 """Larger tables are rejected."""
 
-_FRACTIONAL_TYPES: Final = ("halffloat", "float", "double", "decimal")
-"""How the names of Arrow's types of fractional numbers begin. This module works without Arrow."""
-
 
 def read_table(path: str | Path | Data, options: ReadOptions | Mapping[str, Any] | None = None) -> Table:
     """Read a table from a file or URL. A guessed format emits a `DataWarning`, which ``options`` can prevent.
@@ -45,7 +42,7 @@ def read_table(path: str | Path | Data, options: ReadOptions | Mapping[str, Any]
     if isinstance(path, Data):
         return _read_version(path)
     try:
-        names, rows = read_cells(str(path), read_options(options), partial(warn_about, path), CELLS_MAX)
+        names, rows, floats = read_cells(str(path), read_options(options), partial(warn_about, path), CELLS_MAX)
     except NotATable as error:
         raise TableError(str(error)) from None
     if not rows:
@@ -58,6 +55,7 @@ def read_table(path: str | Path | Data, options: ReadOptions | Mapping[str, Any]
         table = Table.from_cells(names, [list(column) for column in zip(*rows, strict=True)])
     except TableError as error:
         raise TableError(f"{path}: {error}") from None
+    table = replace(table, floats=frozenset(map(_normalized, floats)))
     return _with_decimal(table, read_options(options), SUFFIXES.get(suffix_of(str(path)), "csv"))
 
 
@@ -67,8 +65,7 @@ def _read_version(data: Data) -> Table:
     rows = data._verbatim().to_arrow()
     columns = [[_normalized(text(cell)) for cell in column.to_pylist()] for column in rows.columns]
     table = Table.from_cells([_normalized(name) for name in rows.column_names], columns)
-    floats = (each.name for each in data.schema if str(each.type).startswith(_FRACTIONAL_TYPES))
-    table = replace(table, floats=frozenset(map(_normalized, floats)))
+    table = replace(table, floats=frozenset(map(_normalized, float_fields(data.schema))))
     manifest = data._base._table_manifest
     return table if data._joined_tables else _with_decimal(table, manifest.options, manifest.format)
 

@@ -7,7 +7,7 @@ import stat
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
-from typing import Any
+from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -21,9 +21,21 @@ from replica.datasets.content.tables.formats import SUFFIXES, TableFile, suffix_
 from replica.datasets.content.tables.workbooks import Sheet
 from replica.files.scratch_files import scratch_file
 
+_FRACTIONAL_TYPES: Final = ("halffloat", "float", "double", "decimal")
+"""How the names of Arrow's types of fractional numbers begin."""
 
-def read_cells(location: str, options: ReadOptions, warn: Warn, cells_max: int) -> tuple[list[str], list[list[str]]]:
-    """Return the column names and rows of a table. Cells of delimited text are returned verbatim.
+
+class Cells(NamedTuple):
+    """A table whose cells are text."""
+
+    names: list[str]
+    rows: list[list[str]]
+    floats: set[str]
+    """The columns that the file or the option ``types`` types as fractional numbers."""
+
+
+def read_cells(location: str, options: ReadOptions, warn: Warn, cells_max: int) -> Cells:
+    """Read a table. Cells of delimited text are returned verbatim.
 
     Raises:
         NotATable: the file cannot be read, or has more than ``cells_max`` cells.
@@ -34,6 +46,7 @@ def read_cells(location: str, options: ReadOptions, warn: Warn, cells_max: int) 
         found = options.format or SUFFIXES.get(suffix_of(file.name)) or file.sniff() or "csv"
         rows: Iterable[list[str]]
         dialect = None
+        floats = {name for name, kind in options.types.items() if kind == "double"}
         if found in {"csv", "text"}:
             dialect, count = detect(file, options, warn)
             names, rows = dialect.names, read_rows(file, dialect, count)
@@ -42,10 +55,11 @@ def read_cells(location: str, options: ReadOptions, warn: Warn, cells_max: int) 
             start, names = sheet.header(options, warn)
             rows = sheet.rows(start, drop_empty=options.empty_rows == "drop")
             count = len(rows)
+            floats.update(names[index] for index in sheet.float_columns(start))
         else:
             form, (count,) = connector_class(found).learn([file], options, lambda _, message: warn(message))
             reader = connector_class(found)([file], form)
-            names = reader.schema.names
+            names, floats = reader.schema.names, float_fields(reader.schema)
             rows = (row for batch in reader.batches(0, list(names), None) for row in _string_rows(batch))
         if count * len(names) > cells_max:
             raise NotATable(f"{file.name}: has {count * len(names)} cells, more than {cells_max}: use a subset")
@@ -58,7 +72,12 @@ def read_cells(location: str, options: ReadOptions, warn: Warn, cells_max: int) 
                     "an empty row counts as a row: set empty_rows to keep to confirm, or to drop for labels from "
                     "releases that skipped such rows"
                 )
-        return list(names), rows
+        return Cells(list(names), rows, floats)
+
+
+def float_fields(schema: Any) -> set[str]:
+    """Return the names of an Arrow schema's columns of fractional numbers."""
+    return {each.name for each in schema if str(each.type).startswith(_FRACTIONAL_TYPES)}
 
 
 def first_empty_row(rows: Iterable[Iterable[str]]) -> int | None:

@@ -88,6 +88,11 @@ class Sheet:
         cells = (each for row in self._values[start:] for each in enumerate(row))
         return {index for index, value in cells if isinstance(value, str) and value not in absent}
 
+    def float_columns(self, start: int) -> set[int]:
+        """Return the columns with cells stored as fractional numbers."""
+        cells = (each for row in self._values[start:] for each in enumerate(row))
+        return {index for index, value in cells if isinstance(value, float) and not value.is_integer()}
+
 
 def _has_uncalculated_formulas(content: io.BytesIO) -> bool:
     """Return True if a formula has no result, as in a workbook that openpyxl has saved."""

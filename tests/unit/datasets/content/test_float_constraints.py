@@ -1,5 +1,6 @@
 """A column that is typed as float has one reading in a constraint, even if every value looks like 1.125."""
 
+import pandas as pd
 import pytest
 
 from replica.datasets.detection import Detector, detect
@@ -21,12 +22,52 @@ def test_a_float_column_is_not_ambiguous(md, tmp_path, caplog, source):
     assert "ambiguous" not in caplog.text
 
 
-def test_nor_is_one_whose_type_was_inferred(md, tmp_path, caplog):
+WRITERS = {
+    "parquet": lambda frame, path: frame.to_parquet(path),
+    "feather": lambda frame, path: frame.to_feather(path),
+    "xlsx": lambda frame, path: frame.to_excel(path, index=False),
+    "json": lambda frame, path: frame.to_json(path, orient="records"),
+    "jsonl": lambda frame, path: frame.to_json(path, orient="records", lines=True),
+    "csv": lambda frame, path: frame.to_csv(path, index=False),
+}
+
+
+@pytest.mark.parametrize(
+    ("suffix", "options"),
+    [
+        *((suffix, None) for suffix in WRITERS if suffix != "csv"),
+        ("csv", {"types": {"a": "float"}}),
+        ("csv", {"decimal": "."}),
+    ],
+)
+def test_a_file_gives_the_same_violations_by_path_and_as_a_version(md, tmp_path, caplog, suffix, options):
+    WRITERS[suffix](pd.DataFrame(FRAME), path := tmp_path / f"t.{suffix}")
+    version = md.publish(md.draft("dataset", "t", data=path, copy=True, options=options))
+    for table in (read_table(path, options), read_table(md.open(version))):
+        found = detect(table, constraints=["t1&GT(t1.a,'2')", "t1&GT(t1.a,t1.b)"])
+        assert [each.rows for each in found.violations] == [(1,), (1,)]
+    assert "ambiguous" not in caplog.text
+
+
+def test_a_workbook_stores_numbers_in_one_notation_even_beside_text(tmp_path):
+    frame = pd.DataFrame({"a": [1.125, 2.375, "late, ask again"], "b": ["3,2", "1,5", ""]})
+    frame.to_excel(path := tmp_path / "t.xlsx")
+    found = detect(read_table(path), constraints=["t1&GT(t1.a,t1.b)"])
+    assert [each.rows for each in found.violations] == [(1,)]
+
+
+def test_a_column_that_was_inferred_as_float_is_not_ambiguous(md, tmp_path, caplog):
     (path := tmp_path / "t.csv").write_text("name,a\nAnn,1.125\nBo,2.375\n")
     Detector(read_table(md.open(md.publish(md.draft("dataset", "t", data=path, copy=True)))), ["t1&GT(t1.a,'2')"])
     assert "ambiguous" not in caplog.text
 
 
-def test_a_text_column_still_is(caplog):
+def test_a_text_column_is_ambiguous(caplog):
     Detector({"a": ["1.125", "2.375"]}, ["t1&GT(t1.a,'2')"])
     assert "ambiguous" in caplog.text
+
+
+@pytest.mark.parametrize("columns", [("1.125", "3,2"), ("1/2/2024", "25/1/2024")])
+def test_reading_a_column_in_the_notation_of_another_warns(caplog, columns):
+    Detector({"a": [columns[0]], "b": [columns[1]]}, ["t1&GT(t1.a,t1.b)"])
+    assert f"{columns[0]!r} is ambiguous" in caplog.text
