@@ -22,8 +22,8 @@ from replica.text.output import printable
 
 if TYPE_CHECKING:
     from replica.client import Store
-    from replica.metadata import Metadata
-    from replica.metadata.model import AnyObject
+    from replica.metadata import Metadata, Page
+    from replica.metadata.model import AnyObject, Kind
 
 VALUE_CHARACTERS_MAX: Final = 40
 
@@ -47,6 +47,26 @@ def open_metadata(*, prefix: str, as_json: bool, strict: bool = False, **connect
 
         check_team(store, prefix)
         yield Metadata(store, prefix=prefix)
+
+
+def find_page(
+    metadata: Metadata,
+    type_name: str | None,
+    source: str,
+    *,
+    kind: Kind | None = None,
+    order_by: tuple[str, ...],
+    limit: int,
+    page: str | None = None,
+    at: int | None,
+) -> Page:
+    """Return a page of the objects that match a FILTER argument. Warns of mistyped names if it is empty."""
+    order = order_by if len(order_by) > 1 else order_by[0]
+    return metadata.store.call(
+        lambda inner: metadata._inner(inner)._finder.find_or_explain(
+            type_name, source, kind=kind, order_by=order, limit=limit, page=page, at=at
+        )
+    )
 
 
 def find_ref(metadata: Metadata, ref: str, *, at: int | None = None, prefer_run: bool = False) -> AnyObject:

@@ -13,6 +13,7 @@ from replica.cli.md.artifact_root import root as root_command
 from replica.cli.md.attempts import attempts
 from replica.cli.md.common import (
     at_option,
+    find_page,
     find_ref,
     kind_option,
     limit_option,
@@ -117,8 +118,8 @@ def find(
     or: synod md find Train "metrics.loss < 0.1 AND tags.stage = 'baseline'" --order-by metrics.acc.best
     """
     with open_metadata(as_json=as_json, **connection) as metadata:
-        order = order_by if len(order_by) > 1 else order_by[0]
-        found = metadata.find(None if type == "-" else type, filter, order_by=order, page=page, limit=limit, at=at)
+        type_name = None if type == "-" else type
+        found = find_page(metadata, type_name, filter, order_by=order_by, page=page, limit=limit, at=at)
     _objects(found.items, as_json=as_json, more=found.next)
 
 

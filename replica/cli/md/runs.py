@@ -13,6 +13,7 @@ import click
 from replica.cli.exit_status import EXIT_STATUS_HELP
 from replica.cli.md.common import (
     at_option,
+    find_page,
     limit_option,
     open_metadata,
     print_table,
@@ -76,9 +77,8 @@ def runs(
     from replica.metadata.query.syntax import Field
 
     with open_metadata(as_json=as_json, **connection) as metadata:
-        order = order_by if len(order_by) > 1 else order_by[0]
         type_name, source = _scope(metadata, type, filter, experiments, at)
-        found = metadata.find(type_name, source, kind="execution", order_by=order, limit=limit, at=at)
+        found = find_page(metadata, type_name, source, kind="execution", order_by=order_by, limit=limit, at=at)
         names = [name for each in metrics for name in (each, _metric_field(each).key)]
         summaries = metadata.summaries(found.items, names=names or None, at=at)
         tags = {each.id: metadata.tags(each, at=found.revision) for each in found}

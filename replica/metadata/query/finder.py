@@ -30,7 +30,7 @@ from replica.metadata.query.plan import (
     parse_orders,
     plan_query,
 )
-from replica.metadata.query.suggestions import check_order, warn_of_mlflow_terms
+from replica.metadata.query.suggestions import check_order, warn_of_mlflow_terms, warn_of_unknown_names
 from replica.metadata.query.syntax import Field
 from replica.metadata.results import Page
 
@@ -80,6 +80,25 @@ class Finder:
         found, _ = await self._find_page(
             type, filter, kind=kind, order_by=order_by, limit=limit, page=page, at=at, every_metric=False
         )
+        return found
+
+    async def find_or_explain(
+        self,
+        type: str | None,
+        filter: str,
+        *,
+        kind: Kind | None,
+        order_by: str | Sequence[str],
+        limit: int,
+        page: str | None,
+        at: int | None,
+    ) -> Page:
+        """Like `find`, and if nothing matches, warn of mistyped names. That costs reads, so `find` does not."""
+        found, plan = await self._find_page(
+            type, filter, kind=kind, order_by=order_by, limit=limit, page=page, at=at, every_metric=False
+        )
+        if not found.items:
+            await warn_of_unknown_names(self._db, self._summaries.tails, plan)
         return found
 
     async def find_with_related(

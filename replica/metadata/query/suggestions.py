@@ -74,7 +74,7 @@ async def warn_of_unknown_names(db: Database, tails: TailReader, plan: QueryPlan
         if field.entity not in {"metrics", "params"}:
             continue
         if problem := await _describe_unknown(db, tails, plan, field, entries_max=HINT_ENTRIES_MAX):
-            logger.warning("the filter matches no run, and %s", problem)
+            logger.warning("the filter matches nothing, and %s", problem)
 
 
 async def check_field(db: Database, tails: TailReader, plan: QueryPlan, field: Field, source: str) -> None:

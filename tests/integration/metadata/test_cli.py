@@ -106,6 +106,14 @@ def test_runs_are_printed_with_their_metrics(run: Run) -> None:
     assert "name it" in run("metrics", "Train:t1", "--plot", status=2)
 
 
+@pytest.mark.parametrize("command", ["runs", "find"])
+def test_an_empty_result_is_explained_if_the_filter_has_a_mistyped_name(run: Run, command: str, caplog) -> None:
+    run(command, "Train", "metrics.loss > 9")
+    assert not caplog.text
+    run(command, "Train", "metrics.los < 9")
+    assert "no metric is called 'los' (did you mean 'loss'?)" in caplog.text
+
+
 def test_runs_are_found_by_the_names_that_python_uses_and_marked_when_deleted(run: Run, endpoint: str) -> None:
     def command(*arguments: str, status: int = 0) -> Any:
         return run(*arguments, "--prefix", "names/", status=status)
