@@ -102,14 +102,14 @@ def combine(passes: Sequence[Calibration]) -> Calibration:
     return msgspec.structs.replace(passes[-1], **result, spread=spread)
 
 
-DOMINANT_CONSTANTS: Final = (
-    "synced_frame_us",
-    "synced_operation_us",
-    "synced_rounds 3 answered_us 1",
-    "sync_us",
-    "hop_us",
-)
-"""The constants that dominate a prediction."""
+DOMINANT_CONSTANTS: Final = {
+    "synced_frame_us": "the time that one replica takes for a synced batch",
+    "synced_operation_us": "the time that each operation adds to a synced batch",
+    "synced_rounds 3 answered_us 1": "the time of a synced replication round among three replicas",
+    "sync_us": "the time to sync one record to disk",
+    "hop_us": "the one-way latency of a message on loopback",
+}
+"""The constants that dominate a prediction, and what each measures."""
 
 
 def reliability_warnings(calibration: Calibration) -> list[str]:
@@ -121,8 +121,8 @@ def reliability_warnings(calibration: Calibration) -> list[str]:
             f"calibration, which inflates its constants: repeat it on an idle machine"
         )
     result.extend(
-        f"{name} varied by {calibration.spread[name]:.0%} between the passes of the calibration"
-        for name in DOMINANT_CONSTANTS
+        f"{name} varied by {calibration.spread[name]:.0%} between the passes of the calibration; it is {meaning}"
+        for name, meaning in DOMINANT_CONSTANTS.items()
         if calibration.spread.get(name, 0.0) > SPREAD_MAX
     )
     return result

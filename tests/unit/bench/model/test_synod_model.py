@@ -245,6 +245,7 @@ def test_background_load_or_high_spread_makes_a_calibration_unreliable():
     assert "idle machine" in busy
     (moving,) = reliability_warnings(combine([a_pass(sync_us=500.0), a_pass(sync_us=800.0), a_pass(sync_us=2_000.0)]))
     assert moving.startswith("sync_us varied by")
+    assert moving.endswith("it is the time to sync one record to disk")
 
 
 def test_background_load_is_at_most_the_core_count():
