@@ -164,8 +164,9 @@ def warn_of_guesses(table: Table, constraint: Constraint) -> None:
                 keys.append(key)
         if guesses:
             log.warning(
-                "in the constraint %s, %r is ambiguous, and is read as %s. If that is wrong, set the option decimal "
-                "(--decimal), write a constant with its column's decimal mark, or write dates as YYYY-MM-DD",
+                "in the constraint %s, %r is ambiguous, and is read as %s. If that is wrong, publish the table "
+                "with the option decimal (--decimal), write a constant with its column's decimal mark, or write dates "
+                "as YYYY-MM-DD",
                 constraint.text,
                 values[guesses[0]],
                 keys[guesses[0]],
@@ -200,16 +201,16 @@ def _infer_notations(table: Table, predicate: Predicate) -> list[Notation]:
 
 
 def _infer_own_notation(table: Table, operand: Operand) -> Notation:
-    """Return the notation that a column's values show, or else the options or its type."""
+    """Return the notation that a column's type or values show, or else the options."""
     if operand.column < 0:
         return Notation()
     column = table.columns[operand.column]
     notation = Notation.infer(column.values)
     decimal = notation.decimal or table.decimal
-    if not decimal and column.name in table.floats:
-        # Unless an option declares them, floats have no thousands separators.
-        ambiguous = "".join(filter(notation.is_ambiguous, column.values))
-        decimal = next((mark for mark in ",." if mark in ambiguous), "")
+    if column.name in table.floats:
+        # Floats have no thousands separators. A workbook's have a point, even beside text with decimal commas.
+        ambiguous = "".join(filter(Notation().is_ambiguous, column.values))
+        decimal = "." if "." in ambiguous else decimal or ("," if "," in ambiguous else "")
     return Notation(decimal, notation.day_first)
 
 

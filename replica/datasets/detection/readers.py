@@ -65,15 +65,16 @@ def _read_version(data: Data) -> Table:
     rows = data._verbatim().to_arrow()
     columns = [[_normalized(text(cell)) for cell in column.to_pylist()] for column in rows.columns]
     table = Table.from_cells([_normalized(name) for name in rows.column_names], columns)
-    table = replace(table, floats=frozenset(map(_normalized, float_fields(data.schema))))
+    floats = float_fields(data.schema) | data._base._table.workbook_floats()
+    table = replace(table, floats=frozenset(map(_normalized, floats)))
     manifest = data._base._table_manifest
     return table if data._joined_tables else _with_decimal(table, manifest.options, manifest.format)
 
 
 def _with_decimal(table: Table, options: ReadOptions, file_format: str) -> Table:
-    """Record the declared decimal mark. Only the cells of delimited text keep the file's spelling of numbers."""
+    """Record the declared decimal mark. It applies to floats only in delimited text, which keeps their spelling."""
     decimal = options.decimal or {".": ",", ",": "."}.get(options.thousands or "", "")
-    return replace(table, decimal=decimal) if file_format == "csv" else table
+    return replace(table, decimal=decimal, floats=frozenset() if decimal and file_format == "csv" else table.floats)
 
 
 def _normalized(cell: str) -> str:

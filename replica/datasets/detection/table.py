@@ -50,7 +50,7 @@ class Table:
     decimal: str = field(default="", compare=False)
     """The decimal mark that the read options declare for the cells' text, if any."""
     floats: frozenset[str] = field(default=frozenset(), compare=False)
-    """The columns that the source types as fractional numbers, so that ``1.125`` in them has one reading."""
+    """The columns in which the source stores fractional numbers, so that ``1.125`` in them has one reading."""
 
     @classmethod
     def of(cls, source: Any) -> Table:

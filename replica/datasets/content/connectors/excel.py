@@ -46,6 +46,13 @@ class Excel:
             form["missing"] = list(options.missing)
         return form, rows
 
+    def float_columns(self) -> set[str]:
+        """Return the columns with cells stored as fractional numbers. Other cells may have made their type text."""
+        found: set[str] = set()
+        for file, (name, start, names) in zip(self._files, self._form["files"], strict=True):
+            found.update(names[index] for index in Sheet(file, name, lambda _: None).float_columns(start))
+        return found
+
     def batches(self, index: int, columns: list[str], condition: Any) -> Iterator[Any]:
         """See `FormatConnector`."""
         name, start, names = self._form["files"][index]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final, NamedTuple
@@ -46,7 +46,7 @@ def read_cells(location: str, options: ReadOptions, warn: Warn, cells_max: int) 
         found = options.format or SUFFIXES.get(suffix_of(file.name)) or file.sniff() or "csv"
         rows: Iterable[list[str]]
         dialect = None
-        floats = {name for name, kind in options.types.items() if kind == "double"}
+        floats: set[str] = set()
         if found in {"csv", "text"}:
             dialect, count = detect(file, options, warn)
             names, rows = dialect.names, read_rows(file, dialect, count)
@@ -55,7 +55,7 @@ def read_cells(location: str, options: ReadOptions, warn: Warn, cells_max: int) 
             start, names = sheet.header(options, warn)
             rows = sheet.rows(start, drop_empty=options.empty_rows == "drop")
             count = len(rows)
-            floats.update(names[index] for index in sheet.float_columns(start))
+            floats = {names[index] for index in sheet.float_columns(start)}
         else:
             form, (count,) = connector_class(found).learn([file], options, lambda _, message: warn(message))
             reader = connector_class(found)([file], form)
@@ -72,7 +72,13 @@ def read_cells(location: str, options: ReadOptions, warn: Warn, cells_max: int) 
                     "an empty row counts as a row: set empty_rows to keep to confirm, or to drop for labels from "
                     "releases that skipped such rows"
                 )
-        return Cells(list(names), rows, floats)
+        return Cells(list(names), rows, floats | _declared_floats(names, rows, options))
+
+
+def _declared_floats(names: Sequence[str], rows: list[list[str]], options: ReadOptions) -> set[str]:
+    """Return the columns that ``types`` declares as floats, except those with commas, which it does not explain."""
+    declared = (index for index, name in enumerate(names) if options.types.get(name) == "double")
+    return {names[index] for index in declared if not any("," in row[index] for row in rows)}
 
 
 def float_fields(schema: Any) -> set[str]:

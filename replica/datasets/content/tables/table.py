@@ -11,6 +11,7 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from replica.datasets.content.connectors.excel import Excel
 from replica.datasets.content.connectors.registry import FileWarn, connector_class
 from replica.datasets.content.connectors.schemas import conform, make_batch, without_views
 from replica.datasets.content.connectors.type_inference import TYPES
@@ -60,6 +61,10 @@ class Table:
     def file_names(self) -> list[str]:
         """The relative paths of the table's files. `batches` also gives each row's as the column `PATH`."""
         return [file.name for file in self._files]
+
+    def workbook_floats(self) -> set[str]:
+        """Return the columns in which a workbook stores fractional numbers; none for other formats."""
+        return self._connector.float_columns() if isinstance(self._connector, Excel) else set()
 
     def check(self, warn: FileWarn) -> None:
         """Verify declared types and partition values against the data. Raises `NotATable`."""

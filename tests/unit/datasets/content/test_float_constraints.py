@@ -32,6 +32,11 @@ WRITERS = {
 }
 
 
+def read_both_ways(md, path, options):
+    version = md.publish(md.draft("dataset", "t", data=path, copy=True, options=options))
+    return read_table(path, options), read_table(md.open(version))
+
+
 @pytest.mark.parametrize(
     ("suffix", "options"),
     [
@@ -42,18 +47,33 @@ WRITERS = {
 )
 def test_a_file_gives_the_same_violations_by_path_and_as_a_version(md, tmp_path, caplog, suffix, options):
     WRITERS[suffix](pd.DataFrame(FRAME), path := tmp_path / f"t.{suffix}")
-    version = md.publish(md.draft("dataset", "t", data=path, copy=True, options=options))
-    for table in (read_table(path, options), read_table(md.open(version))):
+    for table in read_both_ways(md, path, options):
         found = detect(table, constraints=["t1&GT(t1.a,'2')", "t1&GT(t1.a,t1.b)"])
         assert [each.rows for each in found.violations] == [(1,), (1,)]
     assert "ambiguous" not in caplog.text
 
 
-def test_a_workbook_stores_numbers_in_one_notation_even_beside_text(tmp_path):
-    frame = pd.DataFrame({"a": [1.125, 2.375, "late, ask again"], "b": ["3,2", "1,5", ""]})
-    frame.to_excel(path := tmp_path / "t.xlsx")
-    found = detect(read_table(path), constraints=["t1&GT(t1.a,t1.b)"])
-    assert [each.rows for each in found.violations] == [(1,)]
+@pytest.mark.parametrize("typed", ["late, ask again", "1,5", "0,250", "1,250"])
+@pytest.mark.parametrize("options", [None, {"decimal": ","}])
+def test_text_in_a_workbook_does_not_change_how_its_stored_numbers_are_read(md, tmp_path, typed, options):
+    frame = pd.DataFrame({"a": [1.125, 2.375, typed], "b": [2, 2, None]})
+    frame.to_excel(path := tmp_path / "t.xlsx", index=False)
+    for table in read_both_ways(md, path, options):
+        assert [each.rows for each in detect(table, constraints=["t1&GT(t1.a,t1.b)"]).violations] == [(1,)]
+
+
+@pytest.mark.parametrize("suffix", WRITERS)
+def test_the_option_decimal_decides_a_text_column_in_every_format(md, tmp_path, caplog, suffix):
+    WRITERS[suffix](pd.DataFrame({"a": ["1.125", "950"], "b": [1000, 1000]}), path := tmp_path / f"t.{suffix}")
+    for table in read_both_ways(md, path, {"decimal": ","}):
+        assert [each.rows for each in detect(table, constraints=["t1&GT(t1.a,t1.b)"]).violations] == [(0,)]
+    assert "ambiguous" not in caplog.text
+
+
+def test_a_declared_type_does_not_say_what_a_comma_means(tmp_path, caplog):
+    (path := tmp_path / "t.csv").write_text('a,b\n"1,125",2\n"2,375",2\n')
+    Detector(read_table(path, {"types": {"a": "float"}}), ["t1&GT(t1.a,t1.b)"])
+    assert "'1,125' is ambiguous" in caplog.text
 
 
 def test_a_column_that_was_inferred_as_float_is_not_ambiguous(md, tmp_path, caplog):
