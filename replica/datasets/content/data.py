@@ -351,6 +351,14 @@ class Data:
         vars(view)["_table_manifest"] = replace(manifest, form=form, options=replace(manifest.options, types={}))
         return view
 
+    def _workbook_floats(self) -> Iterator[tuple[str, set[str]]]:
+        """Yield columns, each with the text of cells that a workbook stores as fractional numbers."""
+        yield from self._base._table.workbook_floats()
+        for joined in self._joined_tables:
+            renamed = {old: new for new, old in joined.names.items()}
+            stored = self.parts[joined.label]._table.workbook_floats()
+            yield from ((renamed[name], cells) for name, cells in stored if name in renamed)
+
     @property
     def key(self) -> tuple[str, ...]:
         """The columns that identify a row; empty if none were declared."""

@@ -12,7 +12,7 @@ import functools
 import logging
 import re
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 import numpy as np
@@ -195,23 +195,19 @@ def _infer_notations(table: Table, predicate: Predicate) -> list[Notation]:
             own.decimal or other.decimal or table.decimal,
             other.day_first if own.day_first is None else own.day_first,
             in_utc,
+            own.floats,
         )
         for own, other in ((left, right), (right, left))
     ]
 
 
 def _infer_own_notation(table: Table, operand: Operand) -> Notation:
-    """Return the notation that a column's type or values show, or else the options."""
+    """Return the notation that a column's values show, or else the options."""
     if operand.column < 0:
         return Notation()
     column = table.columns[operand.column]
-    notation = Notation.infer(column.values)
-    decimal = notation.decimal or table.decimal
-    if column.name in table.floats:
-        # Floats have no thousands separators. A workbook's have a point, even beside text with decimal commas.
-        ambiguous = "".join(filter(Notation().is_ambiguous, column.values))
-        decimal = "." if "." in ambiguous else decimal or ("," if "," in ambiguous else "")
-    return Notation(decimal, notation.day_first)
+    notation = Notation.infer(column.values, table.floats.get(column.name, frozenset()))
+    return replace(notation, decimal=notation.decimal or table.decimal)
 
 
 def _has_zones(values: Sequence[str]) -> bool:

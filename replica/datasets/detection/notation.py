@@ -37,18 +37,27 @@ class Notation:
     day_first: bool | None = None
     in_utc: bool = False
     """Whether times with a zone are converted to UTC. Otherwise they keep their local time."""
+    floats: frozenset[str] = frozenset()
+    """The values that the source stores as numbers. They have no thousands separators, whatever `decimal` is."""
 
     @classmethod
-    def infer(cls, values: Iterable[str]) -> Notation:
-        """Follow the majority of the values that have only one reading."""
+    def infer(cls, values: Iterable[str], floats: frozenset[str] = frozenset()) -> Notation:
+        """Follow the majority of the text values that have only one reading.
+
+        The spelling of ``floats`` says nothing about the text beside them, so it counts only if no text depends on it.
+        """
+        texts = [value for value in values if value not in floats]
         marks, orders = Counter[str](), Counter[bool]()
-        for value in values:
+        for value in texts:
             bare = _UNIT.sub("", value.strip())
             marks.update(mark for mark, pattern in _NUMBERS.items() if pattern.fullmatch(bare))
             if date := _DATE.fullmatch(value.strip()):
                 orders.update(each for each in (True, False) if int(date[3 if each else 1]) <= MONTHS)
         decimal = "" if marks["."] == marks[","] else max(marks, key=marks.__getitem__)
-        return cls(decimal, None if orders[True] == orders[False] else orders[True] > orders[False])
+        day_first = None if orders[True] == orders[False] else orders[True] > orders[False]
+        if floats and not decimal and not any(map(cls().is_ambiguous, texts)):
+            decimal = "," if any("," in value and _NUMBERS[","].fullmatch(value) for value in floats) else "."
+        return cls(decimal, day_first, floats=floats)
 
     def normalize(self, value: str) -> str:
         """Return a number, a date or a truth value in its normal form, and anything else as it is.
@@ -57,7 +66,8 @@ class Notation:
         """
         if value.lower() in {"true", "false"}:
             return value.lower()
-        for mark in (",", ".") if self.decimal == "," else (".", ","):
+        has_decimal_comma = "," in value if value in self.floats else self.decimal == ","
+        for mark in (",", ".") if has_decimal_comma else (".", ","):
             if number := _NUMBERS[mark].fullmatch(value):
                 whole, fraction = re.sub(r"\D", "", number[2]), (number[3] or "").rstrip("0")
                 return f"{number[1]}{whole}.{fraction}".removesuffix(".").replace("\u2212", "-")
@@ -81,7 +91,9 @@ class Notation:
         if date := _DATE.fullmatch(value.strip()):
             first, second = int(date[1]), int(date[3])
             return self.day_first is None and date[2] != "." and first != second and max(first, second) <= MONTHS
-        return not self.decimal and Notation(".").sort_key(value) != Notation(",").sort_key(value)
+        if self.decimal or value in self.floats:
+            return False
+        return Notation(".").sort_key(value) != Notation(",").sort_key(value)
 
     def _iso_date(self, date: re.Match[str]) -> str:
         day_first = date[2] == "." if self.day_first is None else self.day_first

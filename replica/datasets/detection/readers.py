@@ -42,7 +42,8 @@ def read_table(path: str | Path | Data, options: ReadOptions | Mapping[str, Any]
     if isinstance(path, Data):
         return _read_version(path)
     try:
-        names, rows, floats = read_cells(str(path), read_options(options), partial(warn_about, path), CELLS_MAX)
+        given = read_options(options)
+        names, rows, floats, file_format = read_cells(str(path), given, partial(warn_about, path), CELLS_MAX)
     except NotATable as error:
         raise TableError(str(error)) from None
     if not rows:
@@ -55,8 +56,8 @@ def read_table(path: str | Path | Data, options: ReadOptions | Mapping[str, Any]
         table = Table.from_cells(names, [list(column) for column in zip(*rows, strict=True)])
     except TableError as error:
         raise TableError(f"{path}: {error}") from None
-    table = replace(table, floats=frozenset(map(_normalized, floats)))
-    return _with_decimal(table, read_options(options), SUFFIXES.get(suffix_of(str(path)), "csv"))
+    table = table.with_floats((_normalized(name), cells) for name, cells in floats.items())
+    return _with_decimal(table, given, file_format)
 
 
 def _read_version(data: Data) -> Table:
@@ -65,8 +66,9 @@ def _read_version(data: Data) -> Table:
     rows = data._verbatim().to_arrow()
     columns = [[_normalized(text(cell)) for cell in column.to_pylist()] for column in rows.columns]
     table = Table.from_cells([_normalized(name) for name in rows.column_names], columns)
-    floats = float_fields(data.schema) | data._base._table.workbook_floats()
-    table = replace(table, floats=frozenset(map(_normalized, floats)))
+    float_columns = set(map(_normalized, float_fields(data.schema)))
+    table = table.with_floats((each.name, each.values) for each in table.columns if each.name in float_columns)
+    table = table.with_floats((_normalized(name), cells) for name, cells in data._workbook_floats())
     manifest = data._base._table_manifest
     return table if data._joined_tables else _with_decimal(table, manifest.options, manifest.format)
 
@@ -74,7 +76,7 @@ def _read_version(data: Data) -> Table:
 def _with_decimal(table: Table, options: ReadOptions, file_format: str) -> Table:
     """Record the declared decimal mark. It applies to floats only in delimited text, which keeps their spelling."""
     decimal = options.decimal or {".": ",", ",": "."}.get(options.thousands or "", "")
-    return replace(table, decimal=decimal, floats=frozenset() if decimal and file_format == "csv" else table.floats)
+    return replace(table, decimal=decimal, floats={} if decimal and file_format == "csv" else table.floats)
 
 
 def _normalized(cell: str) -> str:

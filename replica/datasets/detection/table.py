@@ -5,11 +5,12 @@ Per-value features are computed once per distinct value, which keeps detection f
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from decimal import Decimal
-from typing import Any
+from itertools import chain
+from typing import Any, Final
 
 import numpy as np
 from numpy.typing import NDArray
@@ -18,6 +19,8 @@ Ints = NDArray[np.int64]
 Floats = NDArray[np.float64]
 Singles = NDArray[np.float32]
 Bits = NDArray[np.bool_]
+
+_FRACTIONAL: Final = (float, np.floating, Decimal)
 
 
 class TableError(ValueError):
@@ -49,8 +52,8 @@ class Table:
     rows: int
     decimal: str = field(default="", compare=False)
     """The decimal mark that the read options declare for the cells' text, if any."""
-    floats: frozenset[str] = field(default=frozenset(), compare=False)
-    """The columns in which the source stores fractional numbers, so that ``1.125`` in them has one reading."""
+    floats: Mapping[str, frozenset[str]] = field(default_factory=dict, compare=False)
+    """By column, the values that the source stores as fractional numbers. Such a ``1.125`` has only one reading."""
 
     @classmethod
     def of(cls, source: Any) -> Table:
@@ -65,14 +68,20 @@ class Table:
         """
         if isinstance(source, Table):
             return source
+        floats = list(source._workbook_floats()) if hasattr(source, "_workbook_floats") else []
         if hasattr(source, "to_arrow") and not hasattr(source, "columns"):
             source = source.to_arrow()
         if hasattr(source, "to_pydict"):
             source = source.to_pydict()
         names = list(source.keys() if isinstance(source, Mapping) else source.columns)
         known = _require_distinct([str(name) for name in names])
-        table = cls.from_cells(known, [[text(cell) for cell in source[name]] for name in names])
-        return replace(table, floats=frozenset(str(name) for name in names if _is_float_column(source[name])))
+        columns = []
+        for name in names:
+            cells = list(source[name])
+            columns.append(column := [text(cell) for cell in cells])
+            pairs = zip(cells, column, strict=True)
+            floats.append((str(name), {value for cell, value in pairs if isinstance(cell, _FRACTIONAL)}))
+        return cls.from_cells(known, columns).with_floats(floats)
 
     @classmethod
     def from_cells(cls, names: Sequence[str], columns: Sequence[Sequence[str]]) -> Table:
@@ -87,6 +96,13 @@ class Table:
         _require_distinct(names)
         return cls(tuple(Column.of(*each) for each in zip(names, columns, strict=True)), lengths.pop())
 
+    def with_floats(self, columns: Iterable[tuple[str, Iterable[str]]]) -> Table:
+        """Return the table with more values in `floats`. A column may be named repeatedly."""
+        added: defaultdict[str, set[str]] = defaultdict(set)
+        for name, values in chain(self.floats.items(), columns):
+            added[name].update(filter(None, values))
+        return replace(self, floats={name: frozenset(values) for name, values in added.items() if values})
+
     @property
     def names(self) -> tuple[str, ...]:
         """The names of the columns, in their order."""
@@ -97,16 +113,9 @@ class Table:
         return str(self.columns[column].values[self.columns[column].codes[row]])
 
 
-def _is_float_column(cells: Iterable[Any]) -> bool:
-    """Return True if the first cell with a value is a fractional number, and no cell is text."""
-    present = (cell for cell in cells if text(cell))
-    is_float = isinstance(next(present, None), float | np.floating | Decimal)
-    return is_float and not any(isinstance(cell, str) for cell in cells)
-
-
 def _restore(self: Table, state: list[Any]) -> None:
     """Unpickle a table. Release 0.6.0 and earlier had no `decimal` and no `floats`."""
-    defaults: list[Any] = ["", frozenset()]
+    defaults: list[Any] = ["", {}]
     for each, value in zip(fields(self), [*state, *defaults[len(state) - 2 :]], strict=True):
         object.__setattr__(self, each.name, value)
 

@@ -46,12 +46,10 @@ class Excel:
             form["missing"] = list(options.missing)
         return form, rows
 
-    def float_columns(self) -> set[str]:
-        """Return the columns with cells stored as fractional numbers. Other cells may have made their type text."""
-        found: set[str] = set()
+    def stored_floats(self) -> Iterator[tuple[str, set[str]]]:
+        """Yield the columns of each file with their `Sheet.stored_floats`. Other cells may have made a column text."""
         for file, (name, start, names) in zip(self._files, self._form["files"], strict=True):
-            found.update(names[index] for index in Sheet(file, name, lambda _: None).float_columns(start))
-        return found
+            yield from Sheet(file, name, lambda _: None).stored_floats(start, names).items()
 
     def batches(self, index: int, columns: list[str], condition: Any) -> Iterator[Any]:
         """See `FormatConnector`."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final, NamedTuple
@@ -30,8 +30,9 @@ class Cells(NamedTuple):
 
     names: list[str]
     rows: list[list[str]]
-    floats: set[str]
-    """The columns that the file or the option ``types`` types as fractional numbers."""
+    floats: dict[str, set[str]]
+    """By column, the cells that the file stores as fractional numbers, or that the option ``types`` declares so."""
+    file_format: str
 
 
 def read_cells(location: str, options: ReadOptions, warn: Warn, cells_max: int) -> Cells:
@@ -46,7 +47,8 @@ def read_cells(location: str, options: ReadOptions, warn: Warn, cells_max: int) 
         found = options.format or SUFFIXES.get(suffix_of(file.name)) or file.sniff() or "csv"
         rows: Iterable[list[str]]
         dialect = None
-        floats: set[str] = set()
+        floats: dict[str, set[str]] = {}
+        float_columns = {name for name, kind in options.types.items() if kind == "double"}
         if found in {"csv", "text"}:
             dialect, count = detect(file, options, warn)
             names, rows = dialect.names, read_rows(file, dialect, count)
@@ -55,11 +57,12 @@ def read_cells(location: str, options: ReadOptions, warn: Warn, cells_max: int) 
             start, names = sheet.header(options, warn)
             rows = sheet.rows(start, drop_empty=options.empty_rows == "drop")
             count = len(rows)
-            floats = {names[index] for index in sheet.float_columns(start)}
+            floats = sheet.stored_floats(start, names)
         else:
             form, (count,) = connector_class(found).learn([file], options, lambda _, message: warn(message))
             reader = connector_class(found)([file], form)
-            names, floats = reader.schema.names, float_fields(reader.schema)
+            names = reader.schema.names
+            float_columns |= float_fields(reader.schema)
             rows = (row for batch in reader.batches(0, list(names), None) for row in _string_rows(batch))
         if count * len(names) > cells_max:
             raise NotATable(f"{file.name}: has {count * len(names)} cells, more than {cells_max}: use a subset")
@@ -72,13 +75,10 @@ def read_cells(location: str, options: ReadOptions, warn: Warn, cells_max: int) 
                     "an empty row counts as a row: set empty_rows to keep to confirm, or to drop for labels from "
                     "releases that skipped such rows"
                 )
-        return Cells(list(names), rows, floats | _declared_floats(names, rows, options))
-
-
-def _declared_floats(names: Sequence[str], rows: list[list[str]], options: ReadOptions) -> set[str]:
-    """Return the columns that ``types`` declares as floats, except those with commas, which it does not explain."""
-    declared = (index for index, name in enumerate(names) if options.types.get(name) == "double")
-    return {names[index] for index in declared if not any("," in row[index] for row in rows)}
+        for index, name in enumerate(names):
+            if name in float_columns:  # a declared type does not say what a comma means
+                floats[name] = {row[index] for row in rows if "," not in row[index]}
+        return Cells(list(names), rows, floats, found if dialect is None else "csv")
 
 
 def float_fields(schema: Any) -> set[str]:

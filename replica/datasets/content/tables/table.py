@@ -62,9 +62,9 @@ class Table:
         """The relative paths of the table's files. `batches` also gives each row's as the column `PATH`."""
         return [file.name for file in self._files]
 
-    def workbook_floats(self) -> set[str]:
-        """Return the columns in which a workbook stores fractional numbers; none for other formats."""
-        return self._connector.float_columns() if isinstance(self._connector, Excel) else set()
+    def workbook_floats(self) -> Iterable[tuple[str, set[str]]]:
+        """Return `Excel.stored_floats`, or nothing if the files are not workbooks."""
+        return self._connector.stored_floats() if isinstance(self._connector, Excel) else ()
 
     def check(self, warn: FileWarn) -> None:
         """Verify declared types and partition values against the data. Raises `NotATable`."""

@@ -7,6 +7,7 @@ import io
 import re
 import zipfile
 import zlib
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
@@ -88,10 +89,13 @@ class Sheet:
         cells = (each for row in self._values[start:] for each in enumerate(row))
         return {index for index, value in cells if isinstance(value, str) and value not in absent}
 
-    def float_columns(self, start: int) -> set[int]:
-        """Return the columns with cells stored as fractional numbers."""
-        cells = (each for row in self._values[start:] for each in enumerate(row))
-        return {index for index, value in cells if isinstance(value, float) and not value.is_integer()}
+    def stored_floats(self, start: int, names: Sequence[str]) -> dict[str, set[str]]:
+        """Return by column the text of the cells that are stored as fractional numbers."""
+        rows = self._values[start:]
+        return {
+            name: {_text(value) for row in rows if isinstance(value := row[index], float) and not value.is_integer()}
+            for index, name in enumerate(names)
+        }
 
 
 def _has_uncalculated_formulas(content: io.BytesIO) -> bool:

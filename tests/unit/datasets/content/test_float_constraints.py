@@ -53,13 +53,37 @@ def test_a_file_gives_the_same_violations_by_path_and_as_a_version(md, tmp_path,
     assert "ambiguous" not in caplog.text
 
 
-@pytest.mark.parametrize("typed", ["late, ask again", "1,5", "0,250", "1,250"])
-@pytest.mark.parametrize("options", [None, {"decimal": ","}])
-def test_text_in_a_workbook_does_not_change_how_its_stored_numbers_are_read(md, tmp_path, typed, options):
-    frame = pd.DataFrame({"a": [1.125, 2.375, typed], "b": [2, 2, None]})
-    frame.to_excel(path := tmp_path / "t.xlsx", index=False)
-    for table in read_both_ways(md, path, options):
-        assert [each.rows for each in detect(table, constraints=["t1&GT(t1.a,t1.b)"]).violations] == [(1,)]
+@pytest.mark.parametrize(
+    ("cells", "options", "above_two", "warns"),
+    [
+        ([1.125, 2.375, "1,5"], None, [1], False),
+        ([1.125, 2.375, "1,5"], {"decimal": ","}, [1], False),
+        ([1.125, 2.375, "1,250"], None, [1, 2], True),
+        ([1.125, 2.375, "1,250"], {"decimal": ","}, [1], False),
+        ([1.125, 2.375, "1,250", "1,5"], None, [1], False),
+        ([1.5, 2.5, "1.250", "1,5"], None, [1, 2], False),
+        ([1.5, 2.5, "1.250"], {"decimal": ","}, [1, 2], False),
+    ],
+)
+def test_stored_numbers_and_text_are_read_apart(md, tmp_path, caplog, *, cells, options, above_two, warns):
+    pd.DataFrame({"a": cells, "b": 2}).to_excel(path := tmp_path / "t.xlsx", index=False)
+    tables = [*read_both_ways(md, path, options)]
+    if options is None:
+        tables += [md.open("t@1.0.0"), {"a": cells, "b": [2] * len(cells)}]
+    for table in tables:
+        caplog.clear()
+        found = detect(table, constraints=["t1&GT(t1.a,t1.b)"])
+        assert [list(each.rows) for each in found.violations] == [above_two]
+        assert ("ambiguous" in caplog.text) == warns
+
+
+def test_a_package_keeps_the_stored_numbers_of_a_joined_workbook(md, tmp_path):
+    pd.DataFrame({"id": [1, 2, 3], "a": [1.125, 2.375, "1,5"]}).to_excel(path := tmp_path / "t.xlsx", index=False)
+    base = md.publish(md.draft("dataset", "base", data={"id": [1, 2, 3], "b": [2, 2, 2]}, key="id"))
+    notes = md.publish(md.draft("annotation", "notes", of=[base], data=path, copy=True, key="id"))
+    package = md.publish(md.draft("package", "both", of=[base, notes]))
+    found = detect(read_table(md.open(package)), constraints=["t1&GT(t1.a,t1.b)"])
+    assert [each.rows for each in found.violations] == [(1,)]
 
 
 @pytest.mark.parametrize("suffix", WRITERS)
@@ -91,3 +115,14 @@ def test_a_text_column_is_ambiguous(caplog):
 def test_reading_a_column_in_the_notation_of_another_warns(caplog, columns):
     Detector({"a": [columns[0]], "b": [columns[1]]}, ["t1&GT(t1.a,t1.b)"])
     assert f"{columns[0]!r} is ambiguous" in caplog.text
+
+
+def test_a_column_may_be_an_iterator():
+    found = detect({name: iter(cells) for name, cells in FRAME.items()}, constraints=["t1&GT(t1.a,t1.b)"])
+    assert [each.rows for each in found.violations] == [(1,)]
+
+
+def test_the_option_decimal_leaves_the_floats_of_a_file_without_a_suffix_alone(tmp_path):
+    pd.DataFrame(FRAME).to_parquet(path := tmp_path / "part-0")
+    found = detect(read_table(path, {"decimal": ","}), constraints=["t1&GT(t1.a,t1.b)"])
+    assert [each.rows for each in found.violations] == [(1,)]
