@@ -20,6 +20,7 @@ FAILURES = {  # the scenario: what its report says, and what its kept logs say
     "test_foreign_kill": ("died, and no test had signalled it", "test_before"),
     "test_grandchild_with_deleted_directory": ("ValueError: planned", "Traceback"),
     "test_exit_status": ("exited with status 2", "No such option"),
+    "test_grpcio_handler": ("ValueError: planned", "in handle"),
     "test_local_store": ("Fatal Python error", "local.py"),
     "test_container": ("test-1.log: Error: planned", "Error: planned"),
 }
@@ -37,7 +38,7 @@ def test_a_failed_replica_fails_its_test_alone_and_its_log_is_kept(tmp_path):
     cases = ET.parse(tmp_path / "report.xml").iter("testcase")
     reports = {case.get("name"): "".join(case.itertext()) for case in cases}
     passed = {name for name, report in reports.items() if not report}
-    assert passed == {"test_opt_out", "test_before", "test_planned_kill"}, output
+    assert passed == {"test_opt_out", "test_before", "test_planned_kill", "test_grpcio_shutdown"}, output
     kept = {directory.name.rpartition("-")[0]: directory for directory in (tmp_path / "build/test-logs").iterdir()}
     assert kept.keys() == FAILURES.keys(), output
     for name, (reported, logged) in FAILURES.items():

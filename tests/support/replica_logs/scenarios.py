@@ -22,6 +22,41 @@ from tests.support.trainings import local_replica_pid
 
 SYNOD = [sys.executable, "-m", "replica.cli"]
 
+GRPCIO_SERVER = """
+import asyncio, logging, sys, grpc
+
+async def main():
+    called, ending, exiting = asyncio.Event(), asyncio.Event(), asyncio.Event()
+
+    async def handle(request, context):
+        called.set()
+        if request == b"fail":
+            ending.set()
+            raise ValueError("planned")
+        try:
+            await asyncio.Future()
+        finally:
+            ending.set()
+            await exiting.wait()
+
+    server = grpc.aio.server()
+    methods = {"Connect": grpc.unary_unary_rpc_method_handler(handle)}
+    server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("Peer", methods)])
+    port = server.add_insecure_port("127.0.0.1:0")
+    await server.start()
+    async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
+        call = channel.unary_unary("/Peer/Connect")(sys.argv[2].encode())
+        await called.wait()
+        await server.stop(None)
+        await call.code()
+    await ending.wait()
+    exiting.set()
+
+logging.basicConfig()
+asyncio.run(main())
+"""
+"""A server like the first release's. Its handler either fails, or ends in the event loop's last iteration."""
+
 
 @pytest.fixture
 async def engine(tmp_path):
@@ -102,6 +137,19 @@ def test_grandchild_with_deleted_directory(tmp_path):
 
 def test_exit_status():
     subprocess.run([*SYNOD, "serve", "--planned"], capture_output=True, check=False)
+
+
+def run_grpcio_server(request):
+    command = [sys.executable, "-c", GRPCIO_SERVER, "serve", request]
+    return subprocess.run(command, capture_output=True, text=True, check=True).stderr
+
+
+def test_grpcio_shutdown():
+    assert "Traceback" in run_grpcio_server("wait")
+
+
+def test_grpcio_handler():
+    run_grpcio_server("fail")
 
 
 def test_local_store(tmp_path):

@@ -22,6 +22,9 @@ CONTAINER_LINES_MAX = 100_000
 _STACK = r".*(?:Traceback \(most recent call last\)|Fatal Python error).*\n?(?: .*\n)*.*"
 _TRACEBACK = re.compile(rf"^(?:.*\n)?{_STACK}(?:\n\n.*above exception.*\n\n{_STACK})*", re.MULTILINE)
 
+# The first release's replicas run grpcio's server, which logs this if a stream ends just as the process exits.
+_GRPCIO_SHUTDOWN = re.compile(r'last\):\n  File ".*", line \d+, in grpc\S+\._schedule_rpc_coro\n\S+\.CancelledError\Z')
+
 
 def with_hook(environment):
     """Return ``environment`` with the start-up hook on its ``PYTHONPATH``, if it is derived from the test's."""
@@ -51,7 +54,7 @@ class ProcessLog:
             appended = file.read().decode(errors="replace")
             self._offset = file.tell()
         self.text += appended
-        failures = _TRACEBACK.findall(appended)
+        failures = [each for each in _TRACEBACK.findall(appended) if not _GRPCIO_SHUTDOWN.search(each)]
         if self.exited and (cause := self._unexpected_exit()):
             failures.append("\n".join((f"{cause}; its log ends with:", *self.text.splitlines()[-3:])))
         return [f"{self.name}: {failure}" for failure in failures]
