@@ -13,13 +13,17 @@ from typing import Any, Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
+from replica.metadata.attempts.readings import readings_of
 from replica.metadata.model import RESERVED, Artifact, Best
 
 INTERVALS_PROPERTY: Final = RESERVED + "intervals"
 """The custom property of a version with the `Interval` before its save, by metric."""
 
-Owner: TypeAlias = Literal["previous", "other", "unknown"]
-"""Whose an interval's last value is by its step: the previous version's, that of other weights, or it does not say."""
+Owner: TypeAlias = Literal["previous", "other", "unsaved", "unknown"]
+"""Whose an interval's last value is by its step: the previous version's, that of other weights, or it does not say.
+
+``unsaved`` stands for weights between the two saves, where the previous version has a value of its own.
+"""
 
 
 class Interval(NamedTuple):
@@ -39,9 +43,11 @@ def intervals_of(properties: Mapping[str, Any]) -> dict[str, Interval]:
 
 
 def open_interval(metrics: Mapping[str, float], properties: Mapping[str, Any], name: str) -> Interval | None:
-    """Return the interval before a version, unless it and the previous one have each been validated after the save."""
+    """Return the interval before a version, unless the validations after the saves have decided whose it is."""
     interval = intervals_of(properties).get(name)
-    if interval and interval.owner == "previous" and metrics.get(name, interval.last) != interval.last:
+    if interval is None or interval.owner == "unsaved":
+        return None
+    if interval.owner == "previous" and metrics.get(name, interval.last) != interval.last:
         return None
     return interval
 
@@ -64,20 +70,49 @@ def best_neighbours(
     metrics: Sequence[Mapping[str, float]], properties: Sequence[Mapping[str, Any]], name: str, direction: Best
 ) -> set[int]:
     """Return the indexes of the versions that an interval makes at least as good as every version without one."""
-    sign, bound = 1 if direction == "min" else -1, math.inf
-    firsts: list[tuple[float, int]] = []
-    lasts: list[tuple[float, int]] = []
+    sign = 1 if direction == "min" else -1
+    firsts: dict[int, float] = {}
+    lasts: dict[int, float] = {}
+    bounds: dict[int, float] = {}
     for index, (own, each) in enumerate(zip(metrics, properties, strict=True)):
         if (interval := open_interval(own, each, name)) is None:
-            bound = min(bound, sign * own.get(name, math.nan))  # NaN is never less
+            # A value that may be another version's must displace none, so the worse of two readings counts.
+            readings = readings_of(each).get(name)
+            values = [readings.before, readings.after] if readings else [own.get(name)]
+            bounds[index] = max(math.inf if value is None else sign * value for value in values)
             continue
         if interval.last is not None:
-            lasts.append((sign * interval.last, index))
+            lasts[index] = sign * interval.last
         if interval.first is not None and interval.owner != "previous" and index > 0:
-            firsts.append((sign * interval.first, index))
-    before, after = ({index for value, index in sorted(each)[:1] if value <= bound} for each in (firsts, lasts))
+            firsts[index] = sign * interval.first
+    # If the loop saves first, what these versions show was not measured on them.
+    unmeasured = {index - 1 for index in firsts} | find_foreign_copies(metrics, properties, name)
+    before = _find_lowest(firsts, [bound for index, bound in bounds.items() if index not in unmeasured])
+    after = _find_lowest(lasts, bounds.values())
     # The version that records a first value stays too, or the next purge would not know that value.
     return {index - 1 for index in before} | before | after
+
+
+def _find_lowest(values: Mapping[int, float], bounds: Collection[float]) -> set[int]:
+    """Return the first index with the lowest value, unless a bound is lower. NaN never is."""
+    index = min(values, key=values.__getitem__, default=None)
+    return set() if index is None or any(bound < values[index] for bound in bounds) else {index}
+
+
+def find_foreign_copies(
+    metrics: Sequence[Mapping[str, float]], properties: Sequence[Mapping[str, Any]], name: str
+) -> set[int]:
+    """Return the indexes of the versions that still show a value which probably describes other weights."""
+    indexes, foreign = set(), None
+    for index, (own, each) in enumerate(zip(metrics, properties, strict=True)):
+        interval = intervals_of(each).get(name)
+        if interval and interval.owner in {"other", "unsaved"}:
+            foreign = interval.last
+        if own.get(name, math.nan) == foreign:  # the following saves copy it too, until the next value
+            indexes.add(index)
+        else:
+            foreign = None
+    return indexes
 
 
 def has_doubtful_interval(versions: Sequence[Artifact], name: str) -> bool:

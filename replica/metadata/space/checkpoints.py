@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from replica.metadata.assets.file_tree import to_layer
 from replica.metadata.assets.ordering import sort_outputs
 from replica.metadata.attempts.cut_off import NEXT_STEP_PROPERTY, split_cut_off
-from replica.metadata.attempts.intervals import best_neighbours, intervals_of
+from replica.metadata.attempts.intervals import best_neighbours, find_foreign_copies, intervals_of
 from replica.metadata.attempts.readings import possible_values
 from replica.metadata.attempts.records import read_attempts, with_creator
 from replica.metadata.attempts.stray_values import StrayValues, is_unaligned, read_stray_values
@@ -198,7 +198,8 @@ def best_candidates(
     best = best_index(metrics, name, direction)
     validated = [{**own, **each.get(VALIDATED_PROPERTY, {})} for own, each in zip(metrics, properties, strict=True)]
     # A checkpoint that is still waiting for its own value must not displace the best of those that have theirs.
-    measured = [{} if is_waiting else own for own, is_waiting in zip(metrics, waiting, strict=True)]
+    copies = find_foreign_copies(metrics, properties, name)
+    measured = [{} if waiting[index] or index in copies else own for index, own in enumerate(metrics)]
     candidates = {best, best_index(validated, name, direction), best_index(measured, name, direction)}
     for values in possible_values(metrics, properties, name):
         candidates.add(best_index([{} if value is None else {name: value} for value in values], name, direction))

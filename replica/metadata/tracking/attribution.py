@@ -60,6 +60,8 @@ class Attribution(NamedTuple):
     interval: Owner | None
     """It records the values since the previous save, with this owner."""
     has_two_readings: bool
+    may_be_unsaved: bool
+    """Its own value may describe later weights, which a job that ends now never saves. It records both readings too."""
     may_validate_first: bool
     """A loop that validates first is a likely source of those readings, and not only a possible one."""
     validates_first: bool
@@ -78,6 +80,8 @@ class MetricFacts(msgspec.Struct, kw_only=True):
     """The last one before the save."""
     holder: Attribution | None = None
     """The earlier version that has received that value."""
+    first_save: SaveFacts | None = None
+    """The first save after that value, if it is an earlier one."""
     precedent: Attribution | None = None
     """The last earlier version with two readings."""
     previous: Attribution | None = None
@@ -110,6 +114,7 @@ def attribute(facts: MetricFacts) -> Attribution:
         is_validated=facts.own is not None or claim == "same step",
         interval=_find_owner(facts),
         has_two_readings=has_two_readings,
+        may_be_unsaved=facts.own is not None and facts.overtaken_by is None and _was_one_step_ahead(facts),
         # "Validate 3, save 3, validate 3" evaluates the same weights again, unless the next save shares that value.
         may_validate_first=facts.is_shared if claim == "same step" else not is_weak,
         validates_first=_has_epochs_around_save(facts) if has_two_readings else _ends_with_save(facts, claim),
@@ -123,6 +128,11 @@ def _distance(start: Step, end: Step) -> int:
 
 def _is_one_step_ahead(facts: MetricFacts) -> bool:
     return _distance(facts.before.step, facts.save.step) == 1
+
+
+def _was_one_step_ahead(facts: MetricFacts) -> bool:
+    """True for the last save of "validate 0, save 1, save 2"."""
+    return facts.first_save is not None and _distance(facts.before.step, facts.first_save.step) == 1
 
 
 def _follows(facts: MetricFacts) -> bool:
@@ -174,6 +184,9 @@ def _find_owner(facts: MetricFacts) -> Owner | None:
         return "unknown" if previous is not None and previous.interval else "other"
     elif previous is not None and _may_describe(previous, facts):
         return "unknown"
+    # "Save 1, validate 1, validate 2, save 3" validates more often than it saves.
+    elif previous is not None and before.step != save.step and previous.is_validated:
+        return "other" if _has_stray_first_value(facts) else "unsaved"
     return "other" if _has_stray_first_value(facts) else None
 
 

@@ -141,6 +141,8 @@ class VersionSeries:
                 facts.previous = attribute(self.newest.facts_of(name))
             if owner := attribute(facts).interval:
                 version.intervals[name] = Interval(finite_or_none(first), finite_or_none(value), owner)
+        elif history.last is not None:
+            facts.first_save = history.last.save
 
     def match(
         self, call: Call, values: Mapping[str, float], period: Period, notes: LaterValues
@@ -195,6 +197,7 @@ class VersionSeries:
         history, result = self._histories[name], attribute(version.facts[name])
         if result.has_two_readings:
             history.precedent = result
+        if result.has_two_readings or result.may_be_unsaved:
             for each in (notes, version.notes):
                 note_readings(each, version.external_id, name, version.before.get(name, math.nan), value)
         if result.validates_first and not history.validates_first:

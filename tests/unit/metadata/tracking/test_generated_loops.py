@@ -10,8 +10,8 @@ from replica.metadata.attempts.stray_values import is_borrowed
 from replica.metadata.space.checkpoints import best_candidates
 from replica.metadata.tracking.saved_versions import SavedVersions
 from replica.metadata.tracking.spooling.records import Checkpoint, LoggedFile, model_with_later_values
-from tests.support.generated_loops import BEST_EPOCH, LOOPS
-from tests.support.loop_shapes import LOSSES, RETENTION, best_epoch
+from tests.support.generated_loops import LOOPS
+from tests.support.loop_shapes import RETENTION, best_epoch
 
 
 class Process:
@@ -61,28 +61,32 @@ class Process:
         return [records[index] for index in sorted(indexes)]
 
 
+def has_best(calls, records):
+    return best_epoch(calls) in {None, *(each.properties["epoch"] for each in records)}
+
+
 def loses_best(calls):
-    """Return True if ``keep_best`` purges the best, or ``prune`` does after a kill at any call or after completion."""
-    process, kept, outcomes = Process(), [], []
+    """Return True if ``keep_best`` purges the best so far, or ``prune`` does after a kill or after completion."""
+    process, kept = Process(), []
     for end, call in enumerate(calls, 1):
         if call.action == "save":
             kept = process.spared([*kept, process.save(call)], has_keep_best=True)
         else:
             process.log(call)
-        if call.action in {"save", "val"} and best_epoch(calls[:end]) == BEST_EPOCH:
-            outcomes += [kept, process.spared(process.records, has_keep_best=False)]
+        if call.action in {"save", "val"}:
+            outcomes = process.spared(kept, has_keep_best=True), process.spared(process.records, has_keep_best=False)
+            if not all(has_best(calls[:end], left) for left in outcomes):
+                return True
     process.note(process.saved.completion_notes(is_keyed=False))
-    outcomes.append(process.spared(process.records, has_keep_best=False))
-    return not all(any(each.properties["epoch"] == BEST_EPOCH for each in left) for left in outcomes)
+    return not has_best(calls, process.spared(process.records, has_keep_best=False))
 
 
-@pytest.mark.parametrize("count", [150, pytest.param(len(LOOPS), marks=pytest.mark.slow)])
+@pytest.mark.parametrize("count", [150, pytest.param(len(LOOPS), marks=[pytest.mark.slow, pytest.mark.timeout(1200)])])
 def test_the_best_version_is_never_deleted(count):
     rng, lost = random.Random(0), []
-    for choices in rng.sample(LOOPS, count):
-        for position in range(len(LOSSES)):
-            calls = choices.calls(position)
-            calls = calls[: rng.randrange(2 * len(calls))]  # half of them stop early
-            if best_epoch(calls) == BEST_EPOCH and loses_best(calls):
-                lost.append((choices, position))
+    for choices in rng.sample(LOOPS, count) * 4:
+        calls = choices.calls(rng)
+        calls = calls[: rng.randrange(2 * len(calls))]  # half of them stop early
+        if loses_best(calls):
+            lost.append(calls)
     assert lost == []

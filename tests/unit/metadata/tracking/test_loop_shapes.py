@@ -1,6 +1,7 @@
 """Every loop of `tests.support.loop_shapes` ranks its best version first or warns, and never loses it."""
 
 import json
+import random
 import shutil
 import subprocess
 import sys
@@ -10,6 +11,7 @@ import pytest
 from replica.metadata.attempts.later_values import MOVED_MAX
 from replica.metadata.tracking.artifacts.files import StorageUnreachable
 from tests.support import loop_shapes
+from tests.support.generated_loops import LOOPS
 from tests.support.loop_shapes import (
     AHEAD,
     KILL,
@@ -17,6 +19,7 @@ from tests.support.loop_shapes import (
     NO_STEP,
     RETENTION,
     SHAPES,
+    SPARSE_WITH_RATE,
     Call,
     best_epoch,
     epochs,
@@ -68,6 +71,42 @@ def test_the_best_version_so_far_survives_a_kill_at_each_point(job, tmp_path, na
         md = play(job.store, calls, tmp_path / "weights", offline=end % 2 == 1, **{} if is_pruned_later else retention)
         md.prune(md.find("synod.run").items[0], pattern="net", **retention)
         assert best in epochs(md), calls
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(20))
+def test_a_generated_loop_keeps_its_best_version_and_ranks_it_first_or_warns(job, tmp_path, caplog, seed):
+    rng = random.Random(seed)
+    for choices in rng.sample(LOOPS, 25):
+        calls = choices.calls(rng)
+        if stops_early := rng.random() < 0.6:
+            calls = calls[: rng.randrange(len(calls))] + rng.choice([[], KILL])
+        if (best := best_epoch(calls)) is None:
+            continue
+        md = play(job.store, calls, tmp_path / "weights", offline=rng.random() < 0.5, **rng.choice([{}, RETENTION]))
+        caplog.clear()
+        # "Save 1, save 2, validate 1" names the older version, and is ranked as a validation that lags.
+        if not stops_early and choices.pair != ("save e+1", "val e"):
+            assert epochs(md, "metrics.val")[0] == best or DOUBT in caplog.text, calls
+        md.prune(md.find("synod.run").items[0], pattern="net", **RETENTION)
+        assert best in epochs(md), calls
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize("offline", [False, True])
+@pytest.mark.parametrize(
+    "calls",
+    [
+        without(AHEAD[:5], "val", [1]),
+        SPARSE_WITH_RATE[:9],
+        without(loop("train e, save e, val e", range(1, 4)), "save", [2])[:-1],
+    ],
+    ids=["killed before a save", "with the next learning rate", "killed before a validation"],
+)
+def test_a_value_of_weights_that_were_never_saved_displaces_no_version(job, tmp_path, calls, offline):
+    md = play(job.store, calls + KILL, tmp_path / "weights", offline=offline)
+    md.prune(md.find("synod.run").items[0], pattern="net", **RETENTION)
+    assert best_epoch(calls) in epochs(md)
 
 
 @pytest.mark.slow
