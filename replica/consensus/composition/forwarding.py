@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
+from math import inf
 from typing import Final, TypeAlias
 
 import msgspec
@@ -55,6 +56,7 @@ class Forwarder:
         self._counters = counters
         self._waiting: dict[CommandId, PendingCommand] = {}
         self.operations = 0
+        self._bytes = 0
 
     @property
     def full(self) -> bool:
@@ -66,7 +68,7 @@ class Forwarder:
         """The tracked commands, in the order of their arrival."""
         return tuple(waiting.command for waiting in self._waiting.values())
 
-    def take(self, command: Command, log: int) -> bool:
+    def take(self, command: Command, log: int, bytes_max: float = inf) -> bool:
         """Track a client's command. Reject it definitely and return False if it does not fit."""
         identity = (command.session, command.sequence)
         if identity in self._waiting:
@@ -74,12 +76,13 @@ class Forwarder:
         if len(command.payload) + COMMAND_OVERHEAD_BYTES > COMMAND_BYTES_MAX:
             self._state.effects.rejections.append(Reject(command, Reason.UNSUPPORTED, True))
             return False
-        if self.full:
+        if self.full or (self._waiting and self._bytes + len(command.payload) > bytes_max):
             self._state.effects.rejections.append(Reject(command, Reason.OVERLOADED, True))
             return False
         now, backoff_s = self._state.now, self._options.retransmit_s
         self._waiting[identity] = PendingCommand(command, log, now + backoff_s, backoff_s, now, self._state.others)
         self.operations += command.count
+        self._bytes += len(command.payload)
         return True
 
     def refused(self, command: Command) -> None:
@@ -95,6 +98,7 @@ class Forwarder:
             waiting = self._waiting.pop((command.session, command.sequence), None)
             if waiting is not None:
                 self.operations -= waiting.command.count
+                self._bytes -= len(waiting.command.payload)
 
     def due(self) -> dict[int, tuple[Command, ...]]:
         """Return the commands that are due for a retry, by log."""

@@ -16,6 +16,8 @@ the leader's commit follows anyway. Quorums, elections, catch-up and records are
 3. A read index is the highest slot that the leader has *proposed*, because a follower may have acknowledged a write
    that the leader does not yet know to be decided.
 4. Only the leader decides a seal.
+5. A command without a session is decided at most once. It is forwarded in only one ballot, whose leader recognizes its
+   retries. After a leader change or a snapshot, the follower rejects it with an unknown outcome.
 
 **Reads** use ReadIndex at any replica. A read also waits for the writes that were in flight when it reached the leader.
 
@@ -25,7 +27,7 @@ rejects them after two election timeouts without a leader, so that the clients t
 **Limits.**
 
 - With more than three replicas, a slot takes n² - 1 messages instead of 2(n - 1).
-- A forwarded command may be decided twice. Sessions make its execution exactly-once.
+- A forwarded command of a session may be decided twice. The session makes its execution exactly-once.
 - A client's write waits for the disks of its replica and, unless the commit comes first, of the leader.
 """
 

@@ -13,12 +13,14 @@ from replica.consensus.ballots import Ballot
 from replica.consensus.interface import (
     Context,
     Effects,
+    Event,
     Message,
     Proposed,
     ReadRequested,
     Reason,
     ReplicaId,
     Send,
+    SnapshotInstalled,
     Status,
 )
 from replica.consensus.leader.follower_reads import ELECTION_TIMEOUTS_MAX
@@ -46,7 +48,7 @@ class N2Paxos(MultiPaxos):
         self._counters = Counter(forwarded=0, learned_slots=0)
         self._learner = Learner(state, self._log)
         self._forwarded = ForwardedWrites(state, self._replication.pipeline.queue)
-        self._writes = FollowerWrites(state, self._forwarded, self._counters)
+        self._writes = FollowerWrites(state, self._forwarded, self._counters, lambda: self._log.delivered)
         self._pending_reads = PendingReads(state, self._log)
         self._needs_peer_votes = state.quorums.phase2_size > 2
         """False if the leader's vote and a follower's own are a quorum."""
@@ -69,7 +71,7 @@ class N2Paxos(MultiPaxos):
         elif not isinstance(message, Forward):
             super()._on_received(sender, message)
         elif self._proposer() == self._state.replica:
-            self._forwarded.offer(sender, message.commands)
+            self._forwarded.offer(sender, message)
 
     def _on_proposed(self, event: Proposed) -> None:
         state = self._state
@@ -92,6 +94,11 @@ class N2Paxos(MultiPaxos):
         self._timer_armed = False
         self._writes.retry_overdue()
         self._retry_reads()
+
+    def _on_rare(self, event: Event) -> None:
+        super()._on_rare(event)
+        if isinstance(event, SnapshotInstalled):
+            self._writes.retry_all()  # the snapshot may contain them, and then they are never delivered here
 
     def _end_step(self) -> Effects:
         state, log = self._state, self._log

@@ -2,25 +2,31 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Iterable
-from typing import TypeAlias
+from collections import Counter, OrderedDict
+from collections.abc import Callable, Iterable
+from typing import Final, TypeAlias
+from zlib import crc32
 
 from msgspec.structs import replace
 
 from replica.consensus.composition.forwarding import Forwarder
-from replica.consensus.interface import Command, Reject, ReplicaId
+from replica.consensus.interface import Command, Reason, Reject, ReplicaId
 from replica.consensus.leader.batching import CommandQueue
 from replica.consensus.multipaxos.state import PaxosState
 
 from .messages import Forward
 
 Identity: TypeAlias = tuple[int, int, int]
-"""A command's session, sequence number and count."""
+"""A command's session, sequence number and count. Without a session, the payload's checksum replaces the count,
+because a host need not number such commands.
+"""
+
+REMEMBERED_MAX: Final = 4096
+"""The number of delivered commands without a session whose slots the leader remembers."""
 
 
 def _identify(command: Command) -> Identity:
-    return command.session, command.sequence, command.count
+    return command.session, command.sequence, command.count if command.session else crc32(command.payload)
 
 
 class ForwardedWrites:
@@ -31,12 +37,34 @@ class ForwardedWrites:
         self._queue = queue
         self.origins: dict[Identity, ReplicaId] = {}
         """The replica at which each command's client waits."""
+        self._slots: OrderedDict[Identity, int] = OrderedDict()
+        """The slots of the latest forwarded commands without a session."""
+        self._forgotten = 0
+        """The highest slot that was evicted from `_slots`."""
 
-    def offer(self, origin: ReplicaId, commands: Iterable[Command]) -> None:
-        """Queue commands, except the retries of those in flight. Only a session makes an identity unique."""
-        fresh = [command for command in commands if not command.session or _identify(command) not in self.origins]
-        self.origins.update(dict.fromkeys(map(_identify, fresh), origin))
+    def offer(self, origin: ReplicaId, message: Forward) -> None:
+        """Queue the commands, except those that are in flight and those that might be executed twice."""
+        fresh = []
+        for command in message.commands:
+            identity = _identify(command)
+            if identity not in self.origins and (command.session or self._is_undecided(identity, message)):
+                self.origins[identity] = origin
+                fresh.append(command)
         self._queue.offer(fresh)
+
+    def _is_undecided(self, identity: Identity, message: Forward) -> bool:
+        """Return True if no slot that the sender has yet to deliver can hold this command, which is not in flight.
+
+        A sender that lags behind `_forgotten` must therefore catch up before its retry is accepted.
+        """
+        last_possible_slot = self._slots.get(identity, self._forgotten)
+        return message.ballot == self._state.promised and last_possible_slot <= message.delivered
+
+    def _remember(self, identity: Identity, slot: int) -> None:
+        self._slots[identity] = slot
+        if len(self._slots) > REMEMBERED_MAX:
+            _, evicted = self._slots.popitem(last=False)
+            self._forgotten = max(self._forgotten, evicted)
 
     def end_step(self) -> None:
         """Forget the commands that this step delivers or rejects."""
@@ -46,7 +74,8 @@ class ForwardedWrites:
                 effects.rejections[index] = replace(rejection, definite=False)  # its origin will forward it again
         for delivery in effects.deliveries:
             for command in delivery.commands:
-                self.origins.pop(_identify(command), None)
+                if self.origins.pop(_identify(command), None) and not command.session:
+                    self._remember(_identify(command), delivery.position)
         if not self._state.leads:
             self.origins.clear()
 
@@ -54,11 +83,20 @@ class ForwardedWrites:
 class FollowerWrites:
     """The follower's side: the commands of this replica's clients, until they are delivered here."""
 
-    def __init__(self, state: PaxosState, forwarded: ForwardedWrites, counters: Counter[str]) -> None:
+    def __init__(
+        self, state: PaxosState, forwarded: ForwardedWrites, counters: Counter[str], delivered: Callable[[], int]
+    ) -> None:
+        """`delivered` returns the last slot that this replica has delivered."""
+        self._delivered = delivered
         self._state = state
         self._forwarded = forwarded
-        self._forwarder = Forwarder(state, state.options, counters, lambda _log, commands: Forward(commands))
+        self._forwarder = Forwarder(state, state.options, counters, lambda _log, commands: self._wrap(commands))
         self._unsent: list[Command] = []
+        self._sent_sessionless: dict[int, Command] = {}
+        """The waiting commands without a session that a leader may have received, by sequence number."""
+
+    def _wrap(self, commands: tuple[Command, ...]) -> Forward:
+        return Forward(commands, self._state.promised, self._delivered())
 
     @property
     def waiting(self) -> bool:
@@ -67,14 +105,19 @@ class FollowerWrites:
 
     def add(self, commands: Iterable[Command]) -> None:
         """Take clients' commands, or reject those that do not fit."""
-        self._unsent += [command for command in commands if self._forwarder.take(command, 0)]
+        bytes_max = self._state.options.queue_bytes_max
+        self._unsent += [command for command in commands if self._forwarder.take(command, 0, bytes_max)]
 
     def retry_overdue(self) -> None:
         """Send again, ahead of any new commands, those that may have been lost."""
         self._unsent[:0] = self._forwarder.due().get(0, ())
 
     def retry_all(self) -> None:
-        """Send every command again, in the order of their arrival."""
+        """Send the commands again in the order of their arrival, after a leader change or a snapshot.
+
+        Those without a session are rejected if they were sent, because the leader could not recognize their retries.
+        """
+        self._reject(tuple(self._sent_sessionless.values()), Reason.LOST, hint=self._state.replica)
         self._unsent = list(self._forwarder.commands)
 
     def send(self, leader: ReplicaId | None) -> None:
@@ -82,21 +125,30 @@ class FollowerWrites:
         commands, self._unsent = tuple(self._unsent), []
         if not commands or leader is None:
             return
+        self._sent_sessionless.update((command.sequence, command) for command in commands if not command.session)
         if leader == self._state.replica:
-            self._forwarded.offer(leader, commands)
+            self._forwarded.offer(leader, self._wrap(commands))
         else:
             self._forwarder.forward(0, commands, leader)
 
     def end_step(self) -> None:
         """Forget the commands that this step delivers."""
         for delivery in self._state.effects.deliveries:
-            self._forwarder.delivered(delivery.commands)
+            self._forget(delivery.commands)
 
     def abandon(self, reason: str) -> None:
         """Reject all commands. Their outcome is unknown, because a leader may have received them."""
-        commands = self._forwarder.commands
+        self._reject(self._forwarder.commands, reason, hint=None)
+
+    def _reject(self, commands: tuple[Command, ...], reason: str, hint: ReplicaId | None) -> None:
+        self._forget(commands)
+        self._state.effects.rejections += [Reject(command, reason, False, hint) for command in commands]
+
+    def _forget(self, commands: tuple[Command, ...]) -> None:
         self._forwarder.delivered(commands)
-        self._state.effects.rejections += [Reject(command, reason, False) for command in commands]
+        for command in commands:
+            if not command.session:
+                self._sent_sessionless.pop(command.sequence, None)
 
     def check(self) -> None:
         """Assert the invariants of waiting commands."""

@@ -28,6 +28,10 @@ def write_at_follower(story):
     story.deliver_all()
 
 
+def forward(story, *commands):
+    return Forward(commands, story[1].inner._state.promised, 0)
+
+
 def with_and_without(bug):
     return pytest.mark.parametrize(("spec", "sound"), [(PROTOCOL, True), (planted(bug), False)], ids=["sound", "bug"])
 
@@ -116,14 +120,14 @@ def test_a_lost_command_is_forwarded_again_and_one_in_flight_is_proposed_once():
     story[2].step(Proposed((WRITE,)))
     story.wires.clear()
     story.wait(0.4)
-    story[1].step(*[Received(2, Forward((Command(b"next", 7, 2),)))] * 2)
+    story[1].step(*[Received(2, forward(story, Command(b"next", 7, 2)))] * 2)
     story.deliver_all()
     assert story[2].log == [b"write", b"next"]
 
 
 def test_the_leader_never_rejects_a_forwarded_command_definitely():
     story = led(queue_max=1)
-    story[1].step(Received(2, Forward((WRITE, Command(b"next", 7, 2)))))
+    story[1].step(Received(2, forward(story, WRITE, Command(b"next", 7, 2))))
     assert [(each.reason, each.definite) for each in story[1].rejections] == [(Reason.OVERLOADED, False)]
 
 
@@ -135,3 +139,81 @@ def test_a_seal_rejects_the_waiting_requests():
     story.deliver_all()
     assert [(each.reason, each.definite) for each in story[2].rejections] == [(Reason.SEALED, False)]
     assert (story[2].granted, len(story[2].refused_reads)) == ({}, 1)
+
+
+SESSIONLESS = Command(b"once", session=0, sequence=1)
+
+
+@pytest.mark.parametrize("delivered", [False, True])
+def test_the_retry_of_a_command_without_a_session_is_not_proposed(delivered):
+    story = led()
+    story[2].step(Proposed((SESSIONLESS,)))
+    story[1].syncs = story[3].syncs = delivered
+    if delivered:
+        story.cut.add((1, 2))
+    story.wait(0.35)
+    assert story[2].inner.status().counters["forwarded"] == 2
+    story.heal()
+    for replica in (1, 3):
+        story[replica].syncs = True
+        story[replica].sync()
+    story.wait(1.0)
+    assert (story[2].log, story[2].rejections) == ([b"once"], [])
+
+
+def test_a_late_retry_is_not_proposed_after_the_leader_has_forgotten_its_slot(monkeypatch):
+    monkeypatch.setattr("replica.consensus.n2paxos.writes.REMEMBERED_MAX", 1)
+    story = led()
+    for command in (SESSIONLESS, Command(b"next", 0, 2), SESSIONLESS):
+        story[1].step(Received(2, forward(story, command)))
+        story.deliver_all()
+    assert story[1].log == [b"once", b"next"]
+
+
+def test_a_lost_command_without_a_session_is_forwarded_again():
+    story = led()
+    story[2].step(Proposed((SESSIONLESS,)))
+    story.wires.clear()
+    story.wait(0.4)
+    assert story[2].log == [b"once"]
+
+
+@pytest.mark.parametrize("successor", [2, 3])
+def test_a_command_without_a_session_goes_to_only_one_leader(successor):
+    story = led()
+    story[2].step(Proposed((SESSIONLESS,)))
+    story.deliver(0)
+    story.isolate(2)
+    story.deliver_all()
+    story[1].crash()
+    story.heal()
+    story.elect(successor)
+    story.wait(1.0)
+    assert story[2].log == [b"once"]
+    assert [(each.reason, each.definite) for each in story[2].rejections] == [(Reason.LOST, False)]
+
+
+def test_forwarded_commands_wait_at_their_followers_while_the_leaders_queue_is_full():
+    story = led(queue_max=4, window_slots=1, batch_max=1)
+    for replica in story.replicas:
+        story[replica].syncs = False
+    for follower in (2, 3):
+        story[follower].step(Proposed(tuple(Command(b"write", follower, sequence) for sequence in range(5))))
+        assert [(each.reason, each.definite) for each in story[follower].rejections] == [(Reason.OVERLOADED, True)]
+    story.deliver_all()
+    status = story[1].inner.status()
+    assert (status.queued, status.in_flight) == (4, 1)
+    for replica in story.replicas:
+        story[replica].syncs = True
+        story[replica].sync()
+    story.wait(1.0)
+    assert len(story[1].log) == 8
+
+
+def test_a_follower_bounds_the_bytes_of_its_waiting_commands():
+    story = led(queue_bytes_max=1000)
+    first, second = (Command(bytes(600), 7, sequence) for sequence in (1, 2))
+    story[2].step(Proposed((first, second, first)))
+    story.deliver_all()
+    story[2].step(Proposed((second,)))
+    assert [(each.command, each.reason) for each in story[2].rejections] == [(second, Reason.OVERLOADED)]
