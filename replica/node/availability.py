@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from enum import Enum
 
+import msgspec
+
 from replica.storage.disk.space import SpaceGuard
 from replica.wire import typed as wire
 
@@ -23,6 +25,14 @@ class Condition(Enum):
     """Not ready for a while. Unlike the others, this only ends watches and requests that require a leader."""
 
 
+class SpaceRefusal(msgspec.Struct, frozen=True):
+    """A replica's messages for the writes that it refuses for lack of space. None means that it accepts them."""
+
+    replica: int
+    adding: str | None = None
+    removing: str | None = None
+
+
 class Availability:
     """The conditions that currently hold for a replica."""
 
@@ -34,6 +44,8 @@ class Availability:
         """Tracks free space, once a data directory is open."""
         self.quorum_has_space = False
         """The other members can continue without this one, so its lack of space is no reason to refuse writes."""
+        self.leader_refusal: SpaceRefusal | None = None
+        """What the leader refuses, if this replica forwards writes to it."""
         self.set(Condition.JOINING)
 
     def __contains__(self, condition: Condition) -> bool:
@@ -67,7 +79,13 @@ class Availability:
         if self.reason:
             return wire.Code.UNAVAILABLE, self.reason
         full = self.nearly_full(removing=removing)
-        return None if full is None or self.quorum_has_space else (wire.Code.STORAGE_FULL, full)
+        if full is not None and not self.quorum_has_space:
+            return wire.Code.STORAGE_FULL, full
+        leader = self.leader_refusal
+        if leader is None:
+            return None
+        full = leader.removing if removing else leader.adding
+        return None if full is None else (wire.Code.STORAGE_FULL, f"replica {leader.replica}, the leader: {full}")
 
     def nearly_full(self, *, removing: bool = False) -> str | None:
         """Return a message if there is too little free space for a write, else None."""

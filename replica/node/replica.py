@@ -31,6 +31,7 @@ from .cluster.disk_watchdog import DiskWatchdog
 from .cluster.epochs import EpochSwitcher
 from .cluster.host import PeerHost
 from .cluster.join import Joiner
+from .cluster.lease_ttls import LeaseTtls
 from .cluster.links import PeerLinks
 from .cluster.snapshot_fetcher import SnapshotFetcher
 from .cluster.snapshot_server import SnapshotServer
@@ -137,7 +138,9 @@ class Replica:
         self.checker = checker = ConsistencyChecker(engine, disk, snapshots, links, self._quarantine)
         server = SnapshotServer(engine, disk, snapshots, links)
         participant = SwitchParticipant(engine, snapshots, otherwise=checker.handle_request)
-        self._watchdog = DiskWatchdog(engine, disk, links, otherwise=participant.handle_request)
+        lease_ttls = LeaseTtls(engine, links, otherwise=participant.handle_request)
+        engine.sessions.reads.fetch_lease_ttls = lease_ttls.fetch
+        self._watchdog = DiskWatchdog(engine, disk, links, otherwise=lease_ttls.handle_request)
         self.upgrader = Upgrader(engine, disk, links, otherwise=self._watchdog.handle_request)
         self.host = PeerHost(engine, disk, links, self.fetcher, server, handle_request=self.upgrader.handle_request)
         self.integrity = IntegrityMonitor(engine, disk, snapshots, links, checker=checker, quarantine=self._quarantine)

@@ -4,6 +4,9 @@ import asyncio
 
 import pytest
 
+import synod
+from replica.rpc import RpcError
+
 from .cluster import eventually, start_cluster
 from .scripted import simulated
 from .test_failover import etcd_client
@@ -64,3 +67,68 @@ async def test_the_etcd_gateway_of_a_follower_saves_a_round_trip_after_a_switch(
     await call("KV/Put", key=b"key")
     assert await round_trips(call("KV/Put", key=b"key")) == before - 1
     assert (await call("KV/Range", key=b"key")).kvs[0].version == 4
+
+
+@simulated
+async def test_retries_during_slow_syncs_open_one_session_and_apply_one_etcd_put():
+    cluster = await start_cluster(protocol="n2paxos")
+    await until_followers_write(cluster)
+    follower = cluster.followers[0]
+    for node in cluster.members:
+        node.machine.sync_s = 0.4
+    call = etcd_client(cluster, follower)
+    await call("KV/Put", key=b"key")
+    assert (await call("KV/Range", key=b"key")).kvs[0].version == 1
+    assert len(follower.state.sessions) == 1
+
+
+@pytest.mark.parametrize("remedy", ["the leader has space", "a quorum has space"])
+@simulated
+async def test_a_follower_with_space_refuses_the_writes_that_its_leader_would(remedy):
+    cluster = await start_cluster(protocol="n2paxos", delay_s=DELAY_S)
+    await until_followers_write(cluster)
+    leader, (follower, other) = cluster.leader, cluster.followers
+    store = cluster.connect([follower], region="elsewhere")
+    await store.put("key", b"value")
+    full = {leader, other}
+    for node in full:
+        space = node.engine.availability.space
+        space.nearly_full = lambda *, removing=False, node=node: "no space" if node in full and not removing else None
+        space.has_headroom = lambda node=node: node not in full
+    await eventually(follower.engine.availability.refusal, "the follower refuses writes", timeout_s=1)
+    for _ in range(100):  # several times as long as one notice lasts
+        with pytest.raises(synod.StorageFull, match=f"replica {leader.id}.*no space"):
+            await store.put("key", b"more")
+        await store.delete("key")
+    with pytest.raises(RpcError, match="space exceeded"):
+        await etcd_client(cluster, follower)("KV/Put", key=b"key")
+    full.remove(leader if remedy == "the leader has space" else other)
+    await eventually(lambda: not follower.engine.availability.refusal(), "the follower accepts writes", timeout_s=2)
+    await store.put("key", b"more")
+
+
+@pytest.mark.parametrize("reads", ["read-index", "log"])
+@pytest.mark.parametrize("restarted", ["leader", "follower"])
+@simulated
+async def test_a_follower_reports_the_remaining_ttl_of_the_leaders_timer(restarted, reads):
+    cluster = await start_cluster(protocol="n2paxos", settings={"reads": reads})
+    await until_followers_write(cluster)
+    follower = cluster.followers[-1]
+    lease = (await etcd_client(cluster, follower)("Lease/LeaseGrant", TTL=60)).ID
+
+    async def ttl_at(node):
+        return (await etcd_client(cluster, node)("Lease/LeaseTimeToLive", ID=lease)).TTL
+
+    await asyncio.sleep(10)  # the lease ages in virtual time
+    node = cluster.leader if restarted == "leader" else follower
+    node.kill()
+    node.start()
+    await cluster.wait_until_ready()
+    await eventually(lambda: cluster.leader, "a replica leads")
+    await asyncio.sleep(1)
+    expected = pytest.approx(await ttl_at(cluster.leader), abs=1.5)
+    assert await ttl_at(follower) == expected
+    store = cluster.connect([follower], region="elsewhere")
+    assert (await store.describe_lease(lease)).remaining_ms / 1000 == expected
+    assert [each.remaining_ms / 1000 for each in await store.leases()] == [expected]
+    assert store._main.engine.replica == follower.id != cluster.leader.id

@@ -9,7 +9,7 @@ A read is authorized when it is executed, which for a linearizable one is after 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -19,6 +19,7 @@ from replica.kv.auth.rights import stays_within
 from replica.kv.features import LEVEL_3
 from replica.kv.layout import CorruptState
 from replica.kv.operations import (
+    AnyResult,
     DescribeLease,
     LeaseDescribed,
     ListFileTokens,
@@ -85,6 +86,8 @@ class Reads:
         self._local = LocalReads(backend, self._answer_early)
         self.waiting = 0
         self._waiting_bytes = 0
+        self.fetch_lease_ttls: Callable[[list[AnyResult]], Awaitable[list[AnyResult]]] | None = None
+        """Replaces the remaining TTLs in results with the leader's. An embedded store has no use for it."""
 
     def receive(self, stream: ClientStream, incoming: Any) -> None:
         """Handle the reads of a frame."""
@@ -188,8 +191,14 @@ class Reads:
         if not backend.serves_follower_reads or backend.is_leader() or backend.driver.capabilities.routing != "leader":
             return False
         if backend.driver.serves_follower_writes:
-            return False  # a redirect would move the client's writes too, so this replica's timers describe leases
+            return False  # a redirect would move the client's writes too, so this replica fetches leases' TTLs
         return not pending.stream.follower_reads or _describes_leases(pending)
+
+    def _needs_leaders_ttls(self, pending: PendingRead) -> bool:
+        backend = self._backend
+        if not (backend.driver.capabilities.follower_writes and len(backend.state.machine.leases)):
+            return False
+        return _describes_leases(pending) and not backend.is_leader()
 
     def _read_locally(self, stream: ClientStream, read: wire.Read, method: str) -> None:
         self._metrics.reads_by_method[method] += 1
@@ -256,12 +265,18 @@ class Reads:
 
     def answer(self, pending: PendingRead) -> None:
         """Answer a granted read, from its prepared response or the applied state."""
-        if self._release(pending):
+        if not self._release(pending):
+            return
+        if self._needs_leaders_ttls(pending):
+            self._read_now(pending.stream, pending.id, pending.operations, pending.count, fetch_ttls=True)
+        else:
             self._read_now(pending.stream, pending.id, pending.operations, pending.count, pending.prepared)
 
     def answer_with(self, pending: PendingRead, results: bytes) -> None:
         """Answer a read with its results from the log."""
-        if self._release(pending):
+        if self._needs_leaders_ttls(pending):
+            self.answer(pending)
+        elif self._release(pending):
             if pending.stream.grant and self._deny(
                 pending.stream, pending.id, batches.decode_reads(pending.operations), results
             ):
@@ -290,26 +305,35 @@ class Reads:
         results = yield from machine.query_steps(reads)
         return batches.encode_results(self._backend.add_lease_ttls(results) if len(machine.leases) else results)
 
-    def _read_now(self, stream: ClientStream, id_: int, operations: bytes, count: int, prepared: bytes = b"") -> None:
+    def _read_now(
+        self,
+        stream: ClientStream,
+        id_: int,
+        operations: bytes,
+        count: int,
+        prepared: bytes = b"",
+        *,
+        fetch_ttls: bool = False,
+    ) -> None:
         if not prepared:
             try:
                 reads = batches.validate_reads(operations, count)
                 if stream.grant is not None and self._deny(stream, id_, reads):
                     return
                 congested = stream.outgoing_bytes > UNSENT_BYTES_MAX
-                job = self._start(reads, 0 if congested else SLICE_COST)
+                job = self._start(reads, 0 if congested or fetch_ttls else SLICE_COST)
             except batches.MalformedOperation as error:
                 self.refuse(stream, id_, *refusal_of(error))
                 return
             except JobInterrupted as error:
                 self.refuse(stream, id_, wire.Code.UNAVAILABLE, str(error))
                 return
-            if not job.finished:
+            if fetch_ttls or not job.finished:
                 stream.reads += 1
                 stream.sliced_reads += 1
                 self.waiting += 1
                 self._waiting_bytes += len(operations)
-                self._backend.spawn(self._read_sliced(stream, id_, operations, reads, job))
+                self._backend.spawn(self._read_sliced(stream, id_, operations, reads, job, fetch_ttls=fetch_ttls))
                 return
             prepared = job.result
         stream.put_read_result(id_, self._adapt(stream, operations, count, prepared))
@@ -317,7 +341,14 @@ class Reads:
         self._touched.add(stream)
 
     async def _read_sliced(
-        self, stream: ClientStream, id_: int, operations: bytes, reads: Sequence[ReadOperation], job: Job[bytes]
+        self,
+        stream: ClientStream,
+        id_: int,
+        operations: bytes,
+        reads: Sequence[ReadOperation],
+        job: Job[bytes],
+        *,
+        fetch_ttls: bool,
     ) -> None:
         """Finish a read, and hold its memory until the response is sent."""
         reservation = None
@@ -330,6 +361,9 @@ class Reads:
                 reservation = await self._backend.responses.reserve()
                 results = self._adapt(stream, operations, len(reads), await self._backend.slicer.wait(job))
                 reservation.resize(min(len(results), reservation.size))
+            if fetch_ttls and self.fetch_lease_ttls is not None:
+                decoded = list(batches.decode_results(results, len(reads)))
+                results = batches.encode_results(await self.fetch_lease_ttls(decoded))
         except TimeoutError:
             message = (
                 f"{describe_operations(reads)} did not finish within {timeout_s:g} s (limits.read_timeout_s); "

@@ -13,7 +13,7 @@ import msgspec
 from replica.consensus.interface import Configuration, Event, ReplicaId
 from replica.driver.leader_placement import LeaderPlacement
 from replica.driver.step_down import DiskSample, Participation, PeerReport, StepDownPolicy
-from replica.node.availability import Condition
+from replica.node.availability import Condition, SpaceRefusal
 from replica.node.engine import Engine
 from replica.node.persistence.replica_storage import ReplicaStorage
 from replica.transport import Unanswered
@@ -32,7 +32,7 @@ PROBE_ITERATIONS_MAX: Final = 10
 _MALFORMED: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
 
 
-class Probe(msgspec.Struct, frozen=True, tag="check switch"):
+class Probe(msgspec.Struct, frozen=True, omit_defaults=True, tag="check switch"):
     """A request for a `PeerReport`.
 
     Release 0.3 reads it as a check of a switch to the current configuration. That changes nothing, and its reply says
@@ -41,6 +41,8 @@ class Probe(msgspec.Struct, frozen=True, tag="check switch"):
 
     configuration: Configuration
     probes_disk: bool
+    refusal: SpaceRefusal | None = None
+    """Set where followers forward writes, which bypass the leader's admission control. They refuse in its place."""
 
 
 class DiskWatchdog:
@@ -55,6 +57,10 @@ class DiskWatchdog:
         self._links = links
         self._otherwise = otherwise
         self._probed: set[ReplicaId] = set()
+        self._announced: dict[ReplicaId, SpaceRefusal] = {}
+        """The refusal in the last probe to each peer."""
+        self._refusals: dict[ReplicaId | None, tuple[float, SpaceRefusal]] = {}
+        """The refusal in the last probe from each peer, with the time at which it expires."""
 
     @cached_property
     def _policy(self) -> StepDownPolicy:
@@ -74,14 +80,43 @@ class DiskWatchdog:
                 low_space = engine.availability.nearly_full() is not None
                 self._policy.poll(DiskSample(writer.stall_s, writer.in_flight > 0, low_space))
                 engine.health.misplaced_leader = self._placement.poll(paused=engine.learners.expects_any)
+                self._withdraw_refusal()
+                self._adopt_leaders_refusal()
+
+    def _own_refusal(self) -> SpaceRefusal | None:
+        engine, availability = self._engine, self._engine.availability
+        if not engine.driver.capabilities.follower_writes:
+            return None
+        if availability.quorum_has_space:
+            return SpaceRefusal(engine.config.replica)
+        return SpaceRefusal(engine.config.replica, availability.nearly_full(), availability.nearly_full(removing=True))
+
+    def _withdraw_refusal(self) -> None:
+        """Probe once more when space is back, so that the peers need not wait for the refusal to expire."""
+        own = self._own_refusal()
+        if own is not None and own.adding is None:
+            for peer, announced in self._announced.items():
+                if announced != own:
+                    self.probe(peer)
+
+    def _adopt_leaders_refusal(self) -> None:
+        if self._refusals:
+            engine = self._engine
+            expires_at, refusal = self._refusals.get(engine.driver.status().leader, (0.0, None))
+            engine.availability.leader_refusal = refusal if engine.clock() < expires_at else None
 
     async def handle_request(self, request: bytes) -> bytes:
         """Answer another member's encoded request. Raises `Unanswered`."""
         try:
-            msgspec.msgpack.decode(request, type=Probe)
+            refusal = msgspec.msgpack.decode(request, type=Probe).refusal
         except _MALFORMED:
             return await self._otherwise(request)
         engine, writer, transport = self._engine, self._disk.writer, self._links.transport
+        if refusal is not None and engine.running:
+            # A replica that is short of space probes once per limit, so a refusal outlasts one lost probe.
+            expires_at = engine.clock() + PROBE_TIMEOUT_S + 2 * self._policy.limit_s
+            self._refusals[refusal.replica] = expires_at, refusal
+            self._adopt_leaders_refusal()
         if self._replicates and not self._policy.is_slow(writer.stall_s):
             await asyncio.wait([engine.loop.commit(())])
         if not self._replicates:
@@ -115,7 +150,10 @@ class DiskWatchdog:
             self._engine.spawn(self._fetch_report(peer))
 
     async def _fetch_report(self, peer: ReplicaId) -> None:
-        request = msgspec.msgpack.encode(Probe(self._engine.driver.configuration, probes_disk=True))
+        refusal = self._own_refusal()
+        if refusal is not None:
+            self._announced[peer] = refusal
+        request = msgspec.msgpack.encode(Probe(self._engine.driver.configuration, probes_disk=True, refusal=refusal))
         writer = self._disk.writer
         blocked_s = PROBE_ITERATIONS_MAX * writer.last_sync_s if writer.mode == "inline" else 0.0
         with suppress(Unanswered, OSError, ValueError, *_MALFORMED):  # the peer's last report expires

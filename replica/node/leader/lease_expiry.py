@@ -156,9 +156,13 @@ class LeaseExpiry:
                 return result
 
     def _with_remaining_time(self, described: LeaseDescribed) -> LeaseDescribed:
-        deadline = self._deadlines.get(described.lease)
+        remaining_ms = self.remaining_ms(described.lease, described.ttl_ms)
+        return described if remaining_ms is None else msgspec.structs.replace(described, remaining_ms=remaining_ms)
+
+    def remaining_ms(self, lease: int, ttl_ms: int) -> int | None:
+        """Return a lease's remaining TTL as this replica sees it, or None if the lease has no timer yet."""
+        deadline = self._deadlines.get(lease)
         if deadline is None:
-            return described
-        deadline = max(deadline, self._term_began + described.ttl_ms / 1000)
-        remaining_ms = max(0, round((deadline + self._paused_s - self._clock()) * 1000))
-        return msgspec.structs.replace(described, remaining_ms=remaining_ms)
+            return None
+        deadline = max(deadline, self._term_began + ttl_ms / 1000)
+        return max(0, round((deadline + self._paused_s - self._clock()) * 1000))

@@ -1,0 +1,80 @@
+"""Fetches the remaining TTLs of leases from the leader, for the clients that stay at a follower.
+
+Only the leader's timers end leases. A follower's timers differ from them after an election, a restart or a pause.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from replica.kv.operations import AnyResult, LeaseDescribed, LeasesListed
+from replica.node.engine import Engine
+from replica.transport import Unanswered
+
+from .links import PeerLinks
+
+TIMEOUT_S: Final = 2.0
+"""This is shorter than the time after which a client leaves a silent replica by default."""
+
+_MALFORMED: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
+
+
+class TtlRequest(msgspec.Struct, frozen=True, tag="lease ttls"):
+    """A request for the remaining milliseconds of leases, by id."""
+
+    renewals: dict[int, int]
+    """The latest renewal of each lease that the follower has applied."""
+
+
+class LeaseTtls:
+    """Sends and answers `TtlRequest`."""
+
+    def __init__(self, engine: Engine, links: PeerLinks, otherwise: Callable[[bytes], Awaitable[bytes]]) -> None:
+        """``otherwise`` answers all other requests of peers."""
+        self._engine = engine
+        self._links = links
+        self._otherwise = otherwise
+
+    async def fetch(self, results: list[AnyResult]) -> list[AnyResult]:
+        """Return the results with the leader's remaining TTLs. They keep the local ones if it does not answer."""
+        described = [result for result in results if isinstance(result, LeaseDescribed)]
+        described += [each for result in results if isinstance(result, LeasesListed) for each in result.leases]
+        leader = self._engine.driver.status().leader
+        if not described or leader is None or leader == self._engine.config.replica:
+            return results
+        request = msgspec.msgpack.encode(TtlRequest({each.lease: each.renewal for each in described}))
+        try:
+            reply = await self._links.transport.ask(leader, request, timeout_s=TIMEOUT_S)
+            remaining_ms = msgspec.msgpack.decode(reply, type=dict[int, int | None])
+        except (Unanswered, OSError, ValueError, *_MALFORMED):
+            return results
+        return [_with_ttls(result, remaining_ms) for result in results]
+
+    async def handle_request(self, request: bytes) -> bytes:
+        """Answer another member's encoded request. Raises `Unanswered`."""
+        try:
+            renewals = msgspec.msgpack.decode(request, type=TtlRequest).renewals
+        except _MALFORMED:
+            return await self._otherwise(request)
+        engine = self._engine
+        if not (engine.running and engine.is_leader()):
+            raise Unanswered("this replica is not the leader")
+        remaining_ms = {}
+        for lease, renewal in renewals.items():
+            known = engine.state.machine.leases.get(lease)
+            # A follower may apply a renewal before the leader does, and then its own timer is the right one.
+            if known is not None and known.renewal >= renewal:
+                remaining_ms[lease] = engine.duties.expiry.remaining_ms(lease, known.ttl_ms)
+        return msgspec.msgpack.encode(remaining_ms)
+
+
+def _with_ttls(result: AnyResult, remaining_ms: dict[int, int | None]) -> AnyResult:
+    if isinstance(result, LeasesListed):
+        return replace(result, leases=tuple(_with_ttls(each, remaining_ms) for each in result.leases))
+    if isinstance(result, LeaseDescribed) and remaining_ms.get(result.lease) is not None:
+        return replace(result, remaining_ms=remaining_ms[result.lease])
+    return result
