@@ -166,6 +166,12 @@ SHAPES = {
         BASELINE + without(loop("save e, val e", range(1, 6)), "save", (4, 5)), warns=True
     ),
     "saves first, at default steps": Shape(loop("train None, save None, val None"), NO_STEP, warns=True),
+    "saves first by batch, validates by epoch": Shape(
+        loop(f"{BATCHES}, save 10*e+9, lr e, val e"), NO_STEP, warns=True
+    ),
+    "saves first by batch, validates by epoch after a baseline": Shape(
+        BASELINE + loop("save 10*e+9, val e"), NO_STEP, warns=True
+    ),
     "saves by epoch, validates by batch": Shape(BASELINE + loop("val 10*e+9, save e+1"), NO_STEP, warns=True),
     "validates one epoch late": Shape(LAGGING, keep=2),
     "validates one epoch late, after a baseline": Shape([Call("val", -1), *LAGGING], keep=2),

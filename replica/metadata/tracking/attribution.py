@@ -206,6 +206,9 @@ def _may_describe(previous: Attribution, facts: MetricFacts) -> bool:
         return before.step != save.step or previous.save.curves == NO_CALL
     if previous.is_validated or before.step == save.step:
         return False
+    # The loop may save first if an earlier value was in doubt, or if its first one was a baseline at the same step.
+    if previous.interval == "unknown" or (facts.first_steps is not None and facts.first_steps[0] == before.step):
+        return True
     # "Validate 0, save 100, validate 1, save 200" is how people validate by epoch and save by batch.
     return not (_distance(previous.save.step, save.step) >= BATCHES_MIN and previous.follows and _follows(facts))
 
