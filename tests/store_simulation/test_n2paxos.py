@@ -1,11 +1,13 @@
 """Under N²Paxos, clients and the etcd gateway write at a follower in one round trip, and stay there."""
 
 import asyncio
+from unittest import mock
 
 import pytest
 
 import synod
 from replica.rpc import RpcError
+from replica.transport import state_comparison
 
 from .cluster import eventually, start_cluster
 from .scripted import simulated
@@ -132,3 +134,19 @@ async def test_a_follower_reports_the_remaining_ttl_of_the_leaders_timer(restart
     assert (await store.describe_lease(lease)).remaining_ms / 1000 == expected
     assert [each.remaining_ms / 1000 for each in await store.leases()] == [expected]
     assert store._main.engine.replica == follower.id != cluster.leader.id
+
+
+@simulated
+async def test_concurrent_reads_of_leases_share_their_connections_to_the_leader():
+    cluster = await start_cluster(protocol="n2paxos", delay_s=DELAY_S)
+    await until_followers_write(cluster)
+    follower = cluster.followers[-1]
+    call = etcd_client(cluster, follower)
+    leases = [(await call("Lease/LeaseGrant", TTL=60)).ID for _ in range(3)] * 100
+    store = cluster.connect([follower], region="elsewhere")
+    await store.put("key", b"value")
+    cluster.leader.engine.duties.expiry.remaining_ms = lambda lease, _ttl_ms: lease
+    with mock.patch.object(state_comparison, "open_channel", wraps=state_comparison.open_channel) as open_channel:
+        described = await asyncio.gather(*map(store.describe_lease, leases))
+    assert [each.remaining_ms for each in described] == leases
+    assert 0 < open_channel.call_count < 10

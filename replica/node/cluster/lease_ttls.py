@@ -5,7 +5,9 @@ Only the leader's timers end leases. A follower's timers differ from them after 
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -30,29 +32,47 @@ class TtlRequest(msgspec.Struct, frozen=True, tag="lease ttls"):
     """The latest renewal of each lease that the follower has applied."""
 
 
+class _Batch(msgspec.Struct):
+    """The leases of the reads that share one request, and the leader's reply."""
+
+    renewals: dict[int, int] = {}
+    remaining_ms: dict[int, int | None] = {}
+
+
 class LeaseTtls:
-    """Sends and answers `TtlRequest`."""
+    """Sends and answers `TtlRequest`. Each request opens a connection, so only one is in flight."""
 
     def __init__(self, engine: Engine, links: PeerLinks, otherwise: Callable[[bytes], Awaitable[bytes]]) -> None:
         """``otherwise`` answers all other requests of peers."""
         self._engine = engine
         self._links = links
         self._otherwise = otherwise
+        self._unsent = _Batch()
+        self._sending = asyncio.Lock()
 
     async def fetch(self, results: list[AnyResult]) -> list[AnyResult]:
         """Return the results with the leader's remaining TTLs. They keep the local ones if it does not answer."""
         described = [result for result in results if isinstance(result, LeaseDescribed)]
         described += [each for result in results if isinstance(result, LeasesListed) for each in result.leases]
+        if not described:
+            return results
+        batch = self._unsent
+        for each in described:
+            batch.renewals[each.lease] = max(each.renewal, batch.renewals.get(each.lease, 0))
+        with suppress(Unanswered, TimeoutError, OSError, ValueError, *_MALFORMED):
+            async with asyncio.timeout(TIMEOUT_S), self._sending:
+                if batch is self._unsent:
+                    self._unsent = _Batch()
+                    batch.remaining_ms = await self._request(batch.renewals)
+        return [_with_ttls(result, batch.remaining_ms) for result in results]
+
+    async def _request(self, renewals: dict[int, int]) -> dict[int, int | None]:
         leader = self._engine.driver.status().leader
-        if not described or leader is None or leader == self._engine.config.replica:
-            return results
-        request = msgspec.msgpack.encode(TtlRequest({each.lease: each.renewal for each in described}))
-        try:
-            reply = await self._links.transport.ask(leader, request, timeout_s=TIMEOUT_S)
-            remaining_ms = msgspec.msgpack.decode(reply, type=dict[int, int | None])
-        except (Unanswered, OSError, ValueError, *_MALFORMED):
-            return results
-        return [_with_ttls(result, remaining_ms) for result in results]
+        if leader is None or leader == self._engine.config.replica:
+            return {}
+        request = msgspec.msgpack.encode(TtlRequest(renewals))
+        reply = await self._links.transport.ask(leader, request, timeout_s=TIMEOUT_S)
+        return msgspec.msgpack.decode(reply, type=dict[int, int | None])
 
     async def handle_request(self, request: bytes) -> bytes:
         """Answer another member's encoded request. Raises `Unanswered`."""
