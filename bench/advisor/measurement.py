@@ -44,6 +44,8 @@ class Measurement(msgspec.Struct, frozen=True, kw_only=True):
     loss: RegionLoss | None = None
     problem: str = ""
     """Why the runs disqualify the candidate; empty if they do not."""
+    unsampled: list[str] = []
+    """The calls of which some repetition has no sample in some region."""
 
 
 def build_suite(
@@ -112,12 +114,16 @@ def summarize_runs(scenario: Scenario, candidate: Candidate, all_runs: Sequence[
     pooled = {region: _calls_ms(scenario, steady, region) for region in scenario.clients}
     if silent := [region for region, by_call in pooled.items() if not by_call]:
         return Measurement(problem=f"no call completed in {silent[0]}")
-    # A rare call that one repetition lacks gets its overall mean, so that all repetitions weigh the same mix.
-    repetitions_ms = {
-        run.repetition: weigh(scenario, {at: pooled[at] | _calls_ms(scenario, [run], at) for at in pooled}).mean_ms
-        for run in steady
-    }
-    return Measurement(latencies=weigh(scenario, pooled), repetitions_ms=repetitions_ms, loss=loss)
+    repetitions_ms = {}
+    unsampled: set[str] = set()
+    for run in steady:
+        own = {at: _calls_ms(scenario, [run], at) for at in pooled}
+        unsampled.update(call for by_call in own.values() for call in scenario.workload.shares if call not in by_call)
+        # A rare call that one repetition lacks gets its overall mean, so that all repetitions weigh the same mix.
+        repetitions_ms[run.repetition] = weigh(scenario, {at: pooled[at] | own[at] for at in pooled}).mean_ms
+    return Measurement(
+        latencies=weigh(scenario, pooled), repetitions_ms=repetitions_ms, loss=loss, unsampled=sorted(unsampled)
+    )
 
 
 def _problem(run: RunResult) -> str:

@@ -11,7 +11,7 @@ import msgspec
 
 from bench.model import ModelError
 from bench.model.request_latency import MODELLED
-from bench.results import ratio
+from bench.results.estimates import ratio_of_means
 
 from .candidates import Candidate
 from .deployment import is_running
@@ -146,9 +146,14 @@ def is_close(entry: Entry, best: Entry) -> bool:
 
 
 def _is_noise(slower: Entry, faster: Entry) -> bool:
-    """Return True if both ran, and their repetitions do not show that one is slower."""
+    """Return True if both ran, and their repetitions do not show that one is slower.
+
+    As in a headline (`bench.report.significance`), runs that lack a call show nothing: they measured another mix.
+    """
+    if slower.measurement.unsampled or faster.measurement.unsampled:
+        return True
     own, others = slower.measurement.repetitions_ms, faster.measurement.repetitions_ms
-    slowdown = ratio([(own[repetition], others[repetition]) for repetition in own.keys() & others.keys()])
+    slowdown = ratio_of_means([(own[repetition], others[repetition]) for repetition in own.keys() & others.keys()])
     return slowdown is not None and (slowdown.low is None or slowdown.low <= 1)
 
 

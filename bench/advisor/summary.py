@@ -72,6 +72,12 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     def notes(self) -> Iterator[str]:
         """Yield the limits of the figures."""
         yield from self.run_notes
+        for entry in self.ranking.entries:
+            if calls := ", ".join(entry.measurement.unsampled):
+                yield (
+                    f"A run of {entry.candidate.label} has no samples of {calls} in some region, "
+                    "so it is too close to call without longer runs (--seconds)."
+                )
         if not self.measured:
             yield "Predicted for replicas that are not saturated; --measure runs the best few."
         if any(entry.rough for entry in self.ranking.entries):

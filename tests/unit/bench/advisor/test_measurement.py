@@ -4,6 +4,7 @@ import json
 from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 
 from bench.advisor import command
 from bench.results import Deployment, Failure, Latencies, RunResult, RunVerdict, Series, encode_histogram, new_histogram
@@ -34,7 +35,7 @@ def run_of(target, experiment, repetition, latency_ms):
 
 @pytest.fixture
 def bench(invoke, monkeypatch):
-    state = SimpleNamespace(runs=[], raft_loss={})
+    state = SimpleNamespace(runs=[], raft_loss={}, read=lambda directory: state)
 
     def measure(latencies_ms, arguments="--protocol multipaxos,raft --json"):
         def execute(suite, settings, **options):
@@ -47,7 +48,7 @@ def bench(invoke, monkeypatch):
                     setattr(state.runs[-1], field, value)
 
         monkeypatch.setattr(command, "execute", execute)
-        monkeypatch.setattr(command, "read_results", lambda directory: state)
+        monkeypatch.setattr(command, "read_results", state.read)
         return invoke(f"{ARGUMENTS} {arguments}", picture="--json" not in arguments)
 
     state.measure = measure
@@ -123,3 +124,20 @@ def test_runs_on_other_inputs_are_not_resumed(bench):
     assert bench.measure(latencies_ms, arguments).exit_code == 0
     assert bench.measure(latencies_ms, arguments).exit_code == 0
     assert "choose another --into" in bench.measure(latencies_ms, f"{arguments} --topology wan5").output
+
+
+@pytest.mark.parametrize("sampled", [(), (0,)], ids=["never", "once"])
+def test_runs_that_lack_samples_of_a_call_name_no_winner(bench, monkeypatch, sampled):
+    def with_slow_reads(directory):
+        for run in bench.runs:
+            is_raft = run.deployment.label.startswith("raft")
+            if not is_raft or run.repetition in sampled:
+                slow = run_of(run.deployment, run.experiment, run.repetition, 200 if is_raft else 400)
+                run.latencies += [replace(entry, kind="read") for entry in slow.latencies]
+        return bench
+
+    monkeypatch.setattr(bench, "read", with_slow_reads)
+    result = bench.measure({"multipaxos": [40] * 3, "raft": [40] * 3}, "--protocol multipaxos,raft --workload uniform")
+    output = " ".join(result.output.split())
+    assert "It is tied with raft" in output
+    assert "no samples of read" in output
