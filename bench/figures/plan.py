@@ -38,13 +38,14 @@ def _mlflow(name: str, estimate_s: int, arguments: str, trial: str = "--runs 50"
     return Measurement(name, estimate_s, command, f"{trial} --repetitions 1", ("MLflow", "PostgreSQL"))
 
 
-def _advice(workload: str, topology: str, *protocols: str, users: int = 3) -> Measurement:
+def _advice(workload: str, topology: str, *protocols: str, users: int = 3, seconds: int = 10) -> Measurement:
+    """In ``seconds``, the farthest user must get through the whole mix: 20 calls of `team`, or 50 of `serving`."""
     command = (
         f"synod advise --for metadata --workload {workload} --topology {topology} --protocol {','.join(protocols)} "
-        f"--measure --top {len(protocols)} --seconds 5 --repetitions 2 --survive-regions 0 --driver process "
+        f"--measure --top {len(protocols)} --seconds {seconds} --repetitions 2 --survive-regions 0 --driver process "
         f"--users {users} --into DIR --json"
     )
-    return Measurement(f"{workload}-{topology}", 40 * len(protocols), command, "--top 1 --seconds 3")
+    return Measurement(f"{workload}-{topology}", (30 + 2 * seconds) * len(protocols), command, "--top 1 --seconds 3")
 
 
 PLAN: Final = (
@@ -85,7 +86,7 @@ PLAN: Final = (
     Measurement("regions", 175, _suite("wan", "wan5") + " --repetitions 1 --seconds 8", "--scale 0.3 --seconds 2"),
     _advice("team", "wan3", "multipaxos", "bodega", "mencius"),
     _advice("serving", "wan3", "multipaxos", "bodega"),
-    _advice("team", "offices", "multipaxos", "bodega", users=12),  # enough samples of the rare calls
+    _advice("team", "offices", "multipaxos", "bodega", users=12, seconds=20),
     _mlflow("run-table", 130, "runs --runs 10000 --repetitions 2"),
     _mlflow("traces", 50, "traces --traces 2000 --repetitions 5", "--traces 100"),
     Measurement("tls", 50, f"{_MICRO}micro_tls --tokens --seconds 1.5 --repetitions 6 --json", _ONCE),
