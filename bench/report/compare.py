@@ -31,7 +31,7 @@ from bench.results import Estimate, Network, ResultSet, RunResult, Scalar
 from bench.results.estimates import unpaired_ratio
 from bench.results.inputs import declared_round_trips
 from bench.suites.config import Load
-from bench.workloads.config import workload_fields
+from bench.workloads.config import WRITING, workload_fields
 
 _METRICS: Final[dict[str, Callable[[RunResult], float]]] = {
     "throughput": lambda run: run.summary.throughput,
@@ -224,7 +224,15 @@ def _compare_points(view: ExperimentView, first: PointView, second: PointView, *
     )
 
 
+def _read_routing_differs(one: RunResult, other: RunResult) -> bool:
+    """Return True if the ratios include a change in the simulator's clients, which says nothing about a protocol."""
+    has_reads = any(entry.kind == "update" or entry.kind not in WRITING for entry in one.latencies)
+    return has_reads and {one.deployment.reads_rerouted, other.deployment.reads_rerouted} == {None, True}
+
+
 def _describe_outcome(first: PointView, second: PointView, metric: Metric, *, paired: bool) -> str:
+    if _read_routing_differs(first.usable[0], second.usable[0]):
+        return "not ranked (the simulated clients of 0.7.0 and earlier routed reads differently)"
     sides = {"first": first, "second": second}
     for side, point in sides.items():
         if reason := find_disqualification(point, metric):

@@ -149,6 +149,10 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True):
     """Further fields of the replicas' configuration."""
     batching: bool = True
     """False if all batching was off."""
+    reads_rerouted: bool | None = None
+    """Whether simulated clients may read at other replicas than those of 0.7.0 did. It is None for real clients, and
+    in runs of 0.7.0 and earlier.
+    """
 
 
 class Point(msgspec.Struct, frozen=True, kw_only=True):
@@ -417,7 +421,7 @@ class RunVerdict(msgspec.Struct, kw_only=True):
     metadata: MetadataVerdict | None = None
     """For a metadata mix, whose ``operations`` are the reads and moves of aliases."""
     caveat: str = ""
-    """Why the check could have missed a lost write: keys were not read back, or a run with faults was sampled."""
+    """Why the check could have missed a lost write or a stale read, such as keys that were not read back."""
 
     @property
     def checked(self) -> int:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import msgspec
@@ -16,7 +16,7 @@ from bench.results import Deployment, FaultEvent, Network, Resources
 from bench.simulated.costs import DEFAULT_FILE, load_costs, override_costs
 from bench.simulated.faults import KINDS as FAULT_KINDS
 from bench.simulated.replica import SimulationLimit
-from bench.simulated.simulation import SWITCHES, Simulation
+from bench.simulated.simulation import LEADER_READS, SWITCHES, Simulation
 from bench.suites.config import ClusterShape, TargetEntry
 from bench.suites.faults import parse_faults
 from bench.targets.base import Digests, TargetError
@@ -24,7 +24,7 @@ from bench.targets.synod import KEYS_MATCH, NO_KEYS, REGISTERS_COMPARED_MAX, Syn
 from bench.verdicts.agreement import compare, describe_difference
 from bench.workloads.config import Workload
 from deploy.emulation.topology import load_topology
-from replica.consensus.interface import ConfigurationError
+from replica.consensus.interface import ConfigurationError, parse_options
 from replica.simulation.environment.world import RunawayWorld
 from replica.simulation.replay import format_traceback
 
@@ -86,7 +86,22 @@ class SimulatedTarget(SynodTarget):
             simulated=True,
             sync_mode=mode,
             node={**result.node, "costs": msgspec.to_builtins(self.costs)},
+            reads_rerouted=self._reroutes_reads(),
         )
+
+    def _reroutes_reads(self) -> bool:
+        """Return `Deployment.reads_rerouted`. In 0.7.0, reads went to the leader unless the protocol had local ones."""
+        shape, capabilities = self.shape, self.spec.capabilities
+        with suppress(ConfigurationError):  # starting the target reports invalid options
+            capabilities = self.spec.offers(parse_options(self.spec, shape.options))
+        if capabilities.routing != "leader" or shape.consistency == "log":
+            return False
+        if shape.simulated.get(LEADER_READS):
+            return capabilities.local_reads
+        if shape.consistency == "stale":
+            return not capabilities.local_reads
+        may_use_followers = capabilities.follower_reads and shape.consistency in {"linearizable", "read-index"}
+        return capabilities.local_reads or (may_use_followers and bool(shape.topology))
 
     def refusal(self, workload: Workload, faults: Sequence[Mapping[str, object]]) -> str:
         if any(fault.get("kind") not in FAULT_KINDS for fault in faults):

@@ -1,6 +1,8 @@
 """Tests that the results which earlier releases wrote still open. The archives are never changed."""
 
 import csv
+import json
+import shutil
 import tarfile
 from pathlib import Path
 
@@ -9,6 +11,9 @@ from click.testing import CliRunner
 
 from bench.cli import bench
 from bench.results import read_results
+from bench.runs.progress import SilentProgress
+from bench.runs.runner import Settings, run_suite
+from bench.suites.config import parse_suite
 
 ARCHIVES = sorted((Path(__file__).parents[2] / "formats" / "results").glob("*.tar.xz"))
 
@@ -36,3 +41,39 @@ def test_every_run_of_an_earlier_release_is_read(archive, tmp_path):
     stored = read_results(tmp_path / "results")
     assert not stored.problems
     assert len(stored.runs) == len(list(tmp_path.glob("results/runs/*.json"))) > 0
+
+
+@pytest.mark.parametrize(
+    ("protocol", "workload", "cluster", "differs"),
+    [
+        ("multipaxos", "uniform", {"topology": "wan3"}, True),
+        ("multipaxos", "uniform", {"consistency": "stale"}, True),
+        ("bodega", "uniform", {"topology": "wan3", "simulated": {"leader_reads": 1}}, True),
+        ("multipaxos", "uniform", {"topology": "wan3", "simulated": {"leader_reads": 1}}, False),
+        ("multipaxos", "writes", {"topology": "wan3"}, False),
+        ("multipaxos", "uniform", {}, False),
+        ("epaxos", "uniform", {"topology": "wan3"}, False),
+    ],
+)
+async def test_a_comparison_says_if_simulated_reads_were_routed_otherwise(
+    tmp_path, protocol, workload, cluster, differs
+):
+    load = {"loop": "open", "rate": 50, "seconds": 1, "warm_up_s": 0}
+    experiment = {"name": "run", "workload": workload, "changes": {"keys": 20}, "cluster": cluster, "load": load}
+    targets = [{"target": "simulated", "protocol": protocol}]
+    suite = parse_suite({"repetitions": 1, "targets": targets, "experiments": [experiment]})
+    old, new = tmp_path / "old", tmp_path / "new"
+    await run_suite(suite, Settings(directory=new, ceilings=False), SilentProgress())
+    shutil.copytree(new, old)
+
+    def mentions_routing(*sides):
+        done = CliRunner().invoke(bench, ["compare", *map(str, sides)], catch_exceptions=False)
+        assert done.exit_code == 0, done.output
+        return "routed" in done.output
+
+    assert not mentions_routing(old, new)
+    (path,) = old.glob("runs/*.json")
+    run = json.loads(path.read_text())
+    run["deployment"].pop("reads_rerouted", None)
+    path.write_text(json.dumps(run))
+    assert mentions_routing(old, new) == mentions_routing(new, old) == differs
