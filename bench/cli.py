@@ -368,6 +368,7 @@ def _suite_from_options(options: dict[str, Any]) -> Suite:
     if options["saturate"]:
         load["saturation"] = {"first": 100.0, "last": 1_000_000.0} if options["rate"] else {}
         sweep = None
+    is_sample_given = click.get_current_context().get_parameter_source("sample") is not ParameterSource.DEFAULT
     experiment: dict[str, Any] = {
         "name": "run",
         "workload": options["workload"],
@@ -383,7 +384,7 @@ def _suite_from_options(options: dict[str, Any]) -> Suite:
             "consistency": options["consistency"],
             "options": dict(_parse_assignment("--option", text) for text in options["protocol_options"]),
         },
-        "history": {"fraction": options["sample"]},
+        "history": {"fraction": options["sample"]} if is_sample_given else {},
         "faults": _parse_faults(options["faults"]),
     }
     if sweep is not None:

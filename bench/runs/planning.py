@@ -297,7 +297,8 @@ def resolve(experiment: Experiment, entry: TargetEntry, value: Scalar, *, repeti
         elif part == "cluster":
             shape = _override(shape, {field: value}, "cluster")
         elif part == "history":
-            history = _override(experiment.history, {field: value}, "history")
+            explicit = experiment.history.explicit or field in {"fraction", "operations_max"}
+            history = _override(experiment.history, {"explicit": explicit, field: value}, "history")
             experiment = msgspec.structs.replace(experiment, history=history)
         elif axis:
             raise SuiteError(f"sweep.axis: {axis!r} is not workload or a field of workload, load, cluster or history")

@@ -540,7 +540,8 @@ def _comparable(configuration: dict[str, Any]) -> object:
     """Normalize a suite for the check on resuming.
 
     Fields that were added since it was stored get their defaults. Titles are dropped: releases may word them
-    differently. So is the setting that the gateway target of 0.3.0 added to the stored suite.
+    differently. So is the setting that the gateway target of 0.3.0 added to the stored suite, and
+    ``history.explicit``, which 0.7.0 and earlier did not record.
     """
     try:
         suite = msgspec.convert(configuration, Suite)
@@ -553,6 +554,7 @@ def _comparable(configuration: dict[str, Any]) -> object:
             cluster=replace(
                 e.cluster, node=dict(item for item in e.cluster.node.items() if item != ("etcd", {"enabled": True}))
             ),
+            history=replace(e.history, explicit=False),
             sweep=e.sweep and replace(e.sweep, title=""),
             faults=[{name: value for name, value in fault.items() if value} for fault in e.faults],
         )

@@ -15,7 +15,6 @@ from bench.load.history import WHOLE_MAX, WHOLE_WITH_FAULTS_MAX, FinalRead, chec
 from bench.load.measurements import Window
 from bench.results import RunResult, RunVerdict
 from bench.runs.planning import Plan
-from bench.suites.config import HistoryOptions
 from bench.targets import Target, TargetError
 from bench.targets.plugin import PluginTarget, open_reader
 from bench.verdicts.linearizability import check_history
@@ -28,9 +27,7 @@ CHECK_TIMEOUT_S: Final = 60.0
 
 def whole_max(plan: Plan) -> int:
     """Return the number of operations up to which a run is checked whole, whatever its sample is."""
-    history, default = plan.experiment.history, HistoryOptions()
-    # Only the size of the sample counts: a larger budget for the checker must not make it check less.
-    is_default = history.fraction == default.fraction and history.operations_max == default.operations_max
+    is_default = plan.experiment.history.has_default_sample
     return WHOLE_WITH_FAULTS_MAX if plan.experiment.faults and is_default and not plan.workload.calls else WHOLE_MAX
 
 
@@ -97,7 +94,7 @@ async def _verify_history(
         },
     )
     run.verdict = await asyncio.to_thread(check, whole_max=whole_max(plan), loaded=[*loaded, *canaries])
-    caveats = []
+    caveats = _describe_missing_canaries(plan, target, outputs)
     if is_whole and total > WHOLE_MAX and run.verdict.answer == "unknown":
         run.verdict = await asyncio.to_thread(check, loaded=[*loaded, *canaries])
         caveats.append("the checker could not decide the whole history, so only a sample was checked")
@@ -110,6 +107,15 @@ async def _verify_history(
         caveats.append("the run has faults but is too large to check whole, so only a sample was checked")
     run.verdict.caveat = "; ".join(caveats)
     return read_error
+
+
+def _describe_missing_canaries(plan: Plan, target: Target, outputs: list[GeneratorResult]) -> list[str]:
+    """Return a caveat if a region's generator ignored the request for canaries, as one of 0.7.0 or earlier does."""
+    missing = len(plan.regions) - sum(bool(output.canaries.operations) for output in outputs)
+    if not missing or not has_canaries(plan, target):
+        return []
+    where = f" in {missing} of {len(plan.regions)} regions" if len(plan.regions) > 1 else ""
+    return [f"no canaries were recorded{where} (rebuild an old image with `synod cluster image`)"]
 
 
 def _note_cuts(plan: Plan, run: RunResult, outputs: list[GeneratorResult], window: Window) -> None:
@@ -181,7 +187,9 @@ async def _verify_metadata(
     async with target.credentials.connect(target.url(""), timeout_s=CHECK_TIMEOUT_S) as store:
         contents = await check_metadata(store, plan.prefix, [ledger for output in outputs for ledger in output.ledgers])
     used_aliases = any(output.recording.operations or output.recording.until for output in outputs)
-    return combine_verdicts(aliases if used_aliases or aliases.bad else None, contents)
+    verdict = combine_verdicts(aliases if used_aliases or aliases.bad else None, contents)
+    verdict.caveat = aliases.caveat
+    return verdict
 
 
 def _recorded_keys(outputs: list[GeneratorResult]) -> list[bytes]:

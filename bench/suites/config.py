@@ -60,6 +60,11 @@ SECONDS_MAX: Final = 86_400.0
 
 REPLICAS_MAX: Final = 99
 
+# msgspec does not report which fields were given. These defaults are built at run time, so that no caller's value is
+# the same object, and `HistoryOptions` can tell an omitted field from an equal value by identity.
+_DEFAULT_FRACTION: Final = float("0.02")
+_DEFAULT_OPERATIONS_MAX: Final = int("20_000")
+
 Consistency: TypeAlias = Literal["linearizable", "stale", "read-index", "log", "lease", "quorum"]
 
 
@@ -191,16 +196,29 @@ class ClusterShape(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
 class HistoryOptions(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Sampling and budget of the linearizability check."""
 
-    fraction: float = 0.02
+    fraction: float = _DEFAULT_FRACTION
     """Fraction of the key groups to record. With 0, the verdict is unknown. Otherwise a run of up to 5 000
-    operations is checked whole. With faults and these defaults, so is one of up to 200 000.
+    operations is checked whole. With faults, so is one of up to 200 000, unless the sample is ``explicit``.
     """
-    operations_max: int = 20_000
+    operations_max: int = _DEFAULT_OPERATIONS_MAX
     """Maximum sampled operations per run. Later ones are not checked. To cover faults, up to ten times as many."""
     states_max: int = 1_000_000
     """Maximum states that the checker explores before the verdict is unknown."""
     seconds_max: float = 20.0
     """Maximum time that the checker takes before the verdict is unknown."""
+    explicit: bool | None = None
+    """Whether ``fraction`` or ``operations_max`` was given, even at its default value. It is filled in if omitted."""
+
+    def __post_init__(self) -> None:
+        if self.explicit is None:
+            is_given = self.fraction is not _DEFAULT_FRACTION or self.operations_max is not _DEFAULT_OPERATIONS_MAX
+            msgspec.structs.force_setattr(self, "explicit", is_given)
+
+    @property
+    def has_default_sample(self) -> bool:
+        """True if the sample's size was neither given nor replaced later. The checker's budget does not count."""
+        size = (self.fraction, self.operations_max)
+        return not self.explicit and size == (_DEFAULT_FRACTION, _DEFAULT_OPERATIONS_MAX)
 
 
 class TargetEntry(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -58,7 +58,9 @@ def summarize(result_set: ResultSet) -> tuple[str, int]:
 
 def _describe_caveats(result_set: ResultSet) -> str:
     if runs := [run for run in result_set.runs if run.verdict.answer == "ok" and run.verdict.caveat]:
-        return f". In {len(runs)}, a lost write could go unnoticed: {runs[0].id}: {runs[0].verdict.caveat}"
+        return (
+            f". In {len(runs)}, a lost write or stale read could go unnoticed: {runs[0].id}: {runs[0].verdict.caveat}"
+        )
     return ""
 
 

@@ -1,12 +1,19 @@
 """A run with one lost or repeated write, or with stale reads, is red, although its workload reads nothing."""
 
-import pytest
+import json
 
-from bench.load.history import WHOLE_MAX, RecordedOperation, Recording
-from bench.results import RunVerdict, read_results
+import msgspec
+import pytest
+from click.testing import CliRunner
+
+from bench.cli import bench
+from bench.load.history import WHOLE_MAX, WHOLE_WITH_FAULTS_MAX, RecordedOperation, Recording
+from bench.results import MANIFEST, RunVerdict, read_results
+from bench.runs.planning import resolve
 from bench.runs.progress import SilentProgress
 from bench.runs.runner import Settings, run_suite
-from bench.suites.config import parse_suite
+from bench.runs.verification import whole_max
+from bench.suites.config import Experiment, HistoryOptions, Sweep, TargetEntry, parse_suite
 from bench.verdicts.linearizability import check_history
 from bench.verdicts.read_back import written_keys
 from bench.verdicts.summary import summarize
@@ -87,3 +94,51 @@ def test_the_keys_that_a_transaction_writes_are_read_back():
     name, key, arguments = describe_operation(Transaction((), (Get(b"a"), Put(b"b", b"")), (Put(b"c", b""),)))
     recording = Recording(operations=[RecordedOperation(operation=name, invoked=0, key=key, arguments=arguments)])
     assert list(written_keys([recording])) == [b"b", b"c"]
+
+
+async def test_the_verdict_says_if_the_generators_ran_no_canaries(tmp_path, monkeypatch):
+    monkeypatch.setattr("bench.runs.single_run.has_canaries", lambda *_: False)  # as a generator of 0.7.0 behaves
+    sentence, status = summarize(await fail_over(tmp_path, STALE, rate=20, **ISOLATED_LEADER))
+    assert status == 0
+    assert "stale read could go unnoticed" in sentence
+    assert "no canaries were recorded in 3 of 3 regions" in sentence
+
+
+def bound_under_faults(experiment, value=""):
+    experiment = msgspec.structs.replace(experiment, faults=[{"at_s": 2, "kind": "kill", "replica": "leader"}])
+    return whole_max(resolve(experiment, TargetEntry(), value, repetition=0, seed=1))
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "bound"),
+    [("fraction", 0.02, WHOLE_MAX), ("operations_max", 20_000, WHOLE_MAX), ("seconds_max", 9, WHOLE_WITH_FAULTS_MAX)],
+)
+def test_an_explicit_sample_holds_under_faults_even_at_the_default_size(name, value, bound):
+    (parsed,) = parse_suite({"experiments": [{"name": "run", "history": {name: value}}]}).experiments
+    built = Experiment(name="run", history=HistoryOptions(**{name: value}))
+    stored = msgspec.json.decode(msgspec.json.encode(built), type=Experiment)
+    swept = Experiment(name="run", sweep=Sweep(axis=f"history.{name}", values=[value]))
+    assert [bound_under_faults(each, value) for each in (parsed, built, stored, swept)] == [bound] * 4
+    assert (built.history.fraction, built.history.operations_max) == (0.02, 20_000)
+
+
+@pytest.mark.parametrize(("flags", "bound"), [([], WHOLE_WITH_FAULTS_MAX), (["--sample", "0.02"], WHOLE_MAX)])
+def test_the_sample_flag_counts_only_if_it_is_given(monkeypatch, flags, bound):
+    suites = []
+
+    def record(suite, *_):
+        suites.append(suite)
+        raise SystemExit(0)
+
+    monkeypatch.setattr("bench.cli._run", record)
+    CliRunner().invoke(bench, ["run", *flags], catch_exceptions=False)
+    assert bound_under_faults(suites[0].experiments[0], 1) == bound
+
+
+@pytest.mark.parametrize("history", [{}, {"fraction": 0.02}])
+async def test_results_that_do_not_say_whether_the_sample_was_explicit_are_resumed(tmp_path, history):
+    first = await fail_over(tmp_path, "multipaxos", history=history)
+    manifest = json.loads((tmp_path / MANIFEST).read_text())
+    manifest["suite"]["experiments"][0]["history"].pop("explicit", None)
+    (tmp_path / MANIFEST).write_text(json.dumps(manifest))
+    assert (await fail_over(tmp_path, "multipaxos", history=history)).runs == first.runs
