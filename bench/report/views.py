@@ -347,6 +347,7 @@ class PointView(msgspec.Struct, kw_only=True):
             "leader outside requested region": any(run.leader_astray for run in runs),
             "sequencer's region left to the election": any(map(_has_unplaced_sequencer, runs)),
             "few operations checked": any(run.verdict.thin for run in runs),
+            "check incomplete": any(run.verdict.caveat for run in runs),
             "no netem": any(network.fallback for network in networks),
             "loss of messages, not packets": any(network.message_loss for network in networks),
             "relay fell behind": any(network.relay_lag for network in networks),

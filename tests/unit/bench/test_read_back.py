@@ -8,6 +8,7 @@ from click.testing import CliRunner
 
 from bench.cli import bench
 from bench.load.history import WHOLE_MAX, WHOLE_WITH_FAULTS_MAX, RecordedOperation, Recording
+from bench.report.views import experiments_of
 from bench.results import MANIFEST, RunVerdict, read_results
 from bench.runs.planning import resolve
 from bench.runs.progress import SilentProgress
@@ -98,8 +99,10 @@ def test_the_keys_that_a_transaction_writes_are_read_back():
 
 async def test_the_verdict_says_if_the_generators_ran_no_canaries(tmp_path, monkeypatch):
     monkeypatch.setattr("bench.runs.single_run.has_canaries", lambda *_: False)  # as a generator of 0.7.0 behaves
-    sentence, status = summarize(await fail_over(tmp_path, STALE, rate=20, **ISOLATED_LEADER))
+    results = await fail_over(tmp_path, STALE, rate=20, **ISOLATED_LEADER)
+    sentence, status = summarize(results)
     assert status == 0
+    assert "check incomplete" in experiments_of(results)[0].points[0].flags()
     assert "stale read could go unnoticed" in sentence
     assert "no canaries were recorded in 3 of 3 regions" in sentence
 
