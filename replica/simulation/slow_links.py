@@ -101,13 +101,13 @@ class SlowLinks:
         cluster, writer = self._cluster, self._cluster.clients[0]
         host = cluster.find_leader() if cluster.current_spec.capabilities.routing == "leader" else None
         host = host or self._draw.choice(cluster.members())
-        interruption = fault.interruption
+        interruption, others = fault.interruption, cluster.clients[1:]
         while True:
             self._run_until(lambda: writer.can_probe, fault)
             writer.on_keep_alive()
             writer.submit_via(host.replica, kv.Put(LARGE_KEY, (b"%d" % writer.issued).ljust(VALUE_BYTES, b".")))
             put = cluster.history[-1]
-            for client in cluster.clients[1:]:
+            for client in others:
                 client.on_keep_alive()
                 client.burst(1, timeout_factor=1.0)
             if interruption:
@@ -116,6 +116,9 @@ class SlowLinks:
             self._run_until(self._is_quiescent, fault)
             if put.outcome == OK:
                 return
+            # With more clients than sessions, operations that overtake the put would evict its session every time.
+            if len(cluster.clients) > cluster.plan.sessions_max:
+                others = []
 
     def _interrupt(self, host: Host, fault: SlowLinkFault) -> None:
         cluster, world = self._cluster, self._world

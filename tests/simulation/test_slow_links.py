@@ -7,7 +7,7 @@ import pytest
 from replica.consensus.registry import find_protocol
 from replica.kv import operations as kv
 from replica.simulation import Controls
-from replica.simulation.runner import plan_of
+from replica.simulation.runner import Simulation, plan_of
 from replica.simulation.slow_links import SLOW_LINKS_CHECK, VALUE_BYTES, SlowLinkFault
 from replica.simulation.violation import Violation
 from replica.simulation.workload.history import OK
@@ -187,3 +187,13 @@ def test_an_object_is_not_stolen_back_and_forth_during_a_long_transfer(protocol,
     )
     cluster.slow_links.check(fault)
     assert copies(cluster) < copies_max
+
+
+@pytest.mark.heavy
+def test_the_check_passes_if_other_clients_evict_the_session_of_a_forwarded_put():
+    spec = find_protocol("n2paxos")
+    plan = plan_of(177, spec, 3)
+    assert len(plan.clients) > plan.sessions_max
+    cluster = Simulation(plan, spec, 3)
+    cluster.run()
+    assert cluster.world.counters["slow links: restart"] == 1
