@@ -42,11 +42,16 @@ LAST_AT_LEVEL_5: Final = "e8d58da24aafb97723f9d45495e45eb8da8475fb"
 LAST_AT_LEVEL_6: Final = "caea39b914b43e47ca6e0b048bc6033da3576dfa"
 """Release 0.7.0, which has feature level 6 and data format 10."""
 
-PREVIOUS: Final = LAST_AT_LEVEL_6
+RELEASE_0_8: Final = "9cb8ead8ea254a5ffe99e26b9e60eda76a7c38dd"
+"""Release 0.8.0, which has feature level 7 and data format 11."""
+
+PREVIOUS: Final = RELEASE_0_8
 """The previous release. `make test-last-release` runs its tests against the current code."""
 
 with_each_older_client: Final = pytest.mark.parametrize(
-    "release", [LAST_AT_LEVEL_3, LAST_AT_LEVEL_4, LAST_AT_LEVEL_5, PREVIOUS], ids=["0.4.0", "0.5.0", "0.6.0", "0.7.0"]
+    "release",
+    [LAST_AT_LEVEL_3, LAST_AT_LEVEL_4, LAST_AT_LEVEL_5, LAST_AT_LEVEL_6, RELEASE_0_8],
+    ids=["0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"],
 )
 """Runs a test for each release whose clients can share a metadata store with the current ones."""
 

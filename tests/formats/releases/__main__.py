@@ -30,7 +30,7 @@ from replica.console import Settings, create_app
 from tests.support.nodes import nodes
 from tests.support.traces import TraceClient, feedback, span, trace_id
 
-PROTOCOLS = ("multipaxos", "raft", "mencius", "chain", "epaxos", "wpaxos", "abd", "bodega")
+PROTOCOLS = ("multipaxos", "raft", "mencius", "chain", "epaxos", "wpaxos", "abd", "bodega", "n2paxos")
 
 ITEMS = {b"k/%02d" % number: f"value {number} ü".encode() for number in range(20)} | {
     b"k/\0\xff": b"\0",
