@@ -32,6 +32,7 @@ FUZZ_ARGS ?=
 MODEL_ARGS ?=
 PEERS_ARGS ?=
 FIGURES_ARGS ?=
+BENCH_ARGS ?=
 # MLflow is measured on the same interpreter as Synod, which that of .peers need not be.
 MLFLOW_VENV ?= $(VENV)-mlflow
 
@@ -49,6 +50,10 @@ help: ## show this list
 .PHONY: demo
 demo: $(VENV)/.stamp-demo ## real metadata calls from three regions under two protocols, a lost region, a verdict and a report
 	@$(BIN)/synod bench suite demo --only metadata --only region-loss --brief
+
+.PHONY: bench
+bench: $(VENV)/.stamp-demo ## five Paxos variants in containers, on a shaped network, under metadata calls; repeat it to resume
+	@$(BIN)/synod bench suite variants --resume --brief $(BENCH_ARGS)
 
 # Every test module is in one area.
 AREAS := protocols store network deploy metadata tracking console datasets bench project

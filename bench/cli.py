@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+import shlex
 import signal
 import sys
 import time
@@ -27,7 +28,10 @@ from bench.output import literal_text
 from bench.running_cli import reject_cluster_options, running_cluster, running_options
 from bench.runs import applicability
 from bench.runs.hosts import HostsUnavailable
+from bench.runs.image import NoDocker, prepare_image
+from bench.runs.planning import expected_suite_s
 from bench.runs.progress import ProgressDisplay
+from bench.runs.resumption import find_unfinished
 from bench.runs.runner import HostLost, Settings, SuiteInterrupted, default_command, run_suite
 from bench.suites.config import (
     Load,
@@ -46,7 +50,7 @@ from bench.targets.synod import short_name
 from bench.verdicts.summary import UNCHECKED, WRONG, summarize
 from bench.workloads.config import WorkloadError, available_workloads, load_workload
 from deploy.commands.signals import detach_terminal, stop_signals
-from deploy.drivers import DRIVERS
+from deploy.drivers import DRIVERS, DriverError
 from deploy.drivers.docker import DEFAULT_IMAGE
 from deploy.emulation.topology import TopologyError, load_topology
 from deploy.emulation.topology import available as available_topologies
@@ -55,10 +59,13 @@ from replica.cli.arguments import Duration, NumberRange, OutputPath, combine_opt
 from replica.cli.lazy import LazyGroup
 from replica.consensus.registry import available as available_protocols
 from replica.extras import require
+from replica.text.output import printable
 
 __all__ = ["bench", "execute"]
 
 INTERRUPTED = 130
+
+RESULTS = Path("results")
 
 PROTOCOL_HOSTS = ("synod", "simulated")
 """Targets that can run any protocol."""
@@ -119,7 +126,9 @@ _common_options = combine_options(
         help="Where replicas and load generators run.  [default: process]",
     ),
     click.option(
-        "--shaping", type=click.Choice(SHAPINGS), help="How links between replicas are shaped.  [default: auto]"
+        "--shaping",
+        type=click.Choice([*SHAPINGS, "packets"]),
+        help="How links between replicas are shaped.  [default: auto]",
     ),
     click.option("--congestion-control", metavar="NAME", help="TCP's, such as cubic, with --shaping relay."),
     click.option("--leader", metavar="REGION", help="Region in which to place the leader."),
@@ -233,10 +242,11 @@ def _apply_overrides(suite: Suite, options: dict[str, Any]) -> Suite:
 @_common_options
 @click.option("--topology", help="Run every experiment on this topology: a name, a .toml file or a table of pings.")
 @click.option("--only", multiple=True, help="Run only this experiment; may be repeated.")
+@click.option("--resume", is_flag=True, help="Without --into: continue this suite's latest results, if unfinished.")
 def suite_command(name: str, only: tuple[str, ...], folder: Path | None, **options: Any) -> None:
     """Run the suite NAME (or a .toml file). Rerun with the same --into to resume."""
     try:
-        suite = load_suite(name)
+        suite = defined = load_suite(name)
         if only:
             known = [each.name for each in suite.experiments]
             for wanted in only:
@@ -259,7 +269,14 @@ def suite_command(name: str, only: tuple[str, ...], folder: Path | None, **optio
     except SuiteError as error:
         raise click.UsageError(str(error)) from None
     _warn_of_overridden_options(suite, declared)
+    if _subject_of(suite) != _subject_of(defined):
+        suite = msgspec.structs.replace(suite, summary="")  # it would describe what does not run
     _run(suite, folder, options)
+
+
+def _subject_of(suite: Suite) -> object:
+    """Return what a suite's summary may describe: its targets, its experiments and their clusters."""
+    return suite.targets, [(experiment.name, experiment.cluster) for experiment in suite.experiments]
 
 
 @bench.command("run")
@@ -437,7 +454,7 @@ def _parse_faults(texts: Sequence[str]) -> list[dict[str, Any]]:
 def list_command() -> None:
     """List the available suites, workloads, targets, protocols and topologies."""
     for title, names in (
-        ("suites", [(name, load_suite(name).summary) for name in available_suites()]),
+        ("suites", [(name, _describe_suite(load_suite(name))) for name in available_suites()]),
         ("workloads", [(name, load_workload(name).summary) for name in available_workloads()]),
         ("targets", [(name, "") for name in known_targets()]),
         ("protocols", [(name, "") for name in available_protocols()]),
@@ -449,18 +466,51 @@ def list_command() -> None:
             click.echo(f"  {name.ljust(width)}  {summary}".rstrip())
 
 
+def _describe_suite(suite: Suite) -> str:
+    return f"about {max(1.0, expected_suite_s(suite) / 60):3.0f} min  {suite.summary}"
+
+
 # ---------------------------------------------------------------------------------------------------------- running
 
 
 def default_directory(name: str) -> Path:
     """Return a new, timestamped results directory."""
-    file_name = re.sub(r"[^\w.-]", "-", name)
-    return Path("results") / f"{file_name}-{time.strftime('%Y%m%d-%H%M%S')}"
+    return RESULTS / f"{_file_name(name)}-{time.strftime('%Y%m%d-%H%M%S')}"
+
+
+def _file_name(name: str) -> str:
+    return re.sub(r"[^\w.-]", "-", name)
+
+
+def _say(text: str) -> None:
+    click.echo(printable(text))
+
+
+def _prepare_image(suite: Suite) -> None:
+    try:
+        prepare_image(suite, _say)
+    except NoDocker as error:
+        program, *arguments = default_command()
+        if program == Path(sys.argv[0]).name:
+            program = sys.argv[0]  # under `make bench`, it is not on the PATH
+        command = shlex.join([program, *arguments, "--driver", "process", "--shaping", "auto"])
+        raise click.ClickException(
+            f"this benchmark runs in containers, and nothing was run: {error}.\n"
+            f"Without Docker, this command runs it on processes:\n\n    {command}"
+        ) from None
+    except DriverError as error:
+        raise click.ClickException(f"{error}; nothing was run") from None
 
 
 def _run(
     suite: Suite, directory: Path | None, options: dict[str, Any], credentials: Credentials = ANONYMOUS
 ) -> NoReturn:
+    _prepare_image(suite)
+    if directory is None and options.get("resume"):
+        try:
+            directory = find_unfinished(suite, RESULTS.glob(f"{_file_name(suite.name)}-*"), _say)
+        except SuiteError as error:
+            raise click.UsageError(str(error)) from None
     target = directory or default_directory(suite.name)
     settings = Settings(
         directory=target,
@@ -495,7 +545,8 @@ def execute(
     except HostsUnavailable as error:
         raise click.ClickException(str(error)) from None
     except SuiteInterrupted as reason:
-        say(f"Stopped: {reason}. Rerun with --into {settings.directory} to resume.")
+        how = "the same command" if "--resume" in settings.command else f"with --into {settings.directory}"
+        say(f"Stopped: {reason}. Rerun {how} to resume.")
         status = WRONG if isinstance(reason, HostLost) else INTERRUPTED
     result = results.read_results(settings.directory)
     if not result.runs:

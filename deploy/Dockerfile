@@ -49,7 +49,8 @@ WORKDIR /source
 # .dockerignore selects the sources.
 COPY . .
 # A user's protocol is copied or mounted to /opt/protocol. An image that can run neither a console nor a load generator
-# keeps no bytecode for the packages that a replica does not import.
+# keeps no bytecode for the packages that a replica does not import. The files of a checkout may be private to its owner,
+# so the modes are set here.
 RUN rm -rf deploy/wheels \
     && python3 -m venv --without-pip /opt/synod \
     && PYTHONPATH=/backend python3 -m pip --python /opt/synod/bin/python install --no-build-isolation --no-deps . \
@@ -58,8 +59,9 @@ RUN rm -rf deploy/wheels \
         && find bench replica/console replica/datasets replica/metadata replica/simulation -name '*.pyc' -delete \
         && cd /source; \
     fi \
-    && cp deploy/health.py /opt/synod/ \
-    && echo /opt/protocol/site >"$(echo /opt/synod/lib/python3*/site-packages)/user-protocol.pth"
+    && install -m 0644 deploy/health.py /opt/synod/ \
+    && echo /opt/protocol/site >"$(echo /opt/synod/lib/python3*/site-packages)/user-protocol.pth" \
+    && chmod -R a+rX /opt/synod
 
 FROM ${BASE}
 # `tc` and `ip` shape and partition the network. The Docker driver runs them; the replica does not. An image

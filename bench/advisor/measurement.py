@@ -24,7 +24,7 @@ FAILOVER_S: Final = 10.0
 
 
 class RegionLoss(msgspec.Struct, frozen=True, kw_only=True):
-    """The measured effect of killing all replicas of a region."""
+    """The measured effect of powering off all replicas of a region."""
 
     region: str
     pause_ms: float | None
@@ -77,9 +77,9 @@ def build_suite(
             regions = scenario.topology.regions.names if candidate.placed else candidate.regions
             names.append(f"loss-{regions.index(region) + 1}")
             experiments[names[-1]] = common | {
-                "title": f"The replicas in {region} are killed",
+                "title": f"The replicas in {region} lose power",
                 "load": load | {"seconds": 1 + FAILOVER_S + max(2.0, seconds / 2)},
-                "faults": [{"kind": "kill", "region": region, "at_s": WARM_UP_S + 1}],
+                "faults": [{"kind": "power-off", "region": region, "at_s": WARM_UP_S + 1}],
                 "repetitions": 1,
             }
         shape: dict[str, Any] = {"leader": candidate.leader, "options": candidate.cluster_options}

@@ -23,7 +23,7 @@ import numpy as np
 from bench.load.clients import Client
 from bench.load.closed_loop import PAUSE_AFTER_FAILURE_S, keep_outstanding
 from bench.load.history import Recorder
-from bench.load.measurements import LatencyCollector, Window
+from bench.load.measurements import BACKLOG_S, LatencyCollector, Window
 from bench.workloads.operations import OperationStream, PlannedOperation
 from replica.kv.operations import Delete
 from replica.transport.timers import FineTimers
@@ -80,6 +80,9 @@ class LoadDriver:
                 if early > 0:
                     await timers.sleep(max(TICK_S, early))
                 self._collector.offer(intended)
+                if clock() > end + BACKLOG_S:
+                    self._collector.abandon(intended, clock())
+                    continue
                 await slots.acquire()
                 task = asyncio.ensure_future(self._issue(next(operations), intended, slots.release))
                 outstanding.add(task)

@@ -20,7 +20,7 @@ import msgspec
 
 from bench.load import clocks
 from bench.load.generator import CLOCK_REQUEST, GeneratorResult, GeneratorSpec, Progress, Start, window_of
-from bench.load.measurements import Window
+from bench.load.measurements import BACKLOG_S, Window
 from bench.suites.config import Load
 from replica.system.children import python_command
 
@@ -131,6 +131,8 @@ class GeneratorPool:
         """Wait for the end of the window and return the results. ``timeout_s`` is the per-operation timeout."""
         assert self.window is not None
         timeout = max(0.0, self.window.end - time.monotonic()) + timeout_s + GRACE_S
+        if self._specs[0].load.loop == "open":  # its last operation may wait a timeout before it is sent
+            timeout += BACKLOG_S + timeout_s
         found = list(await asyncio.gather(*(self._collect(process, timeout) for process in self._processes)))
         self.offsets = list(zip(self._before, await self._measure_clocks(GRACE_S), strict=True))
         for result, (before, after) in zip(found, self.offsets, strict=False):

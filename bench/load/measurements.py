@@ -3,6 +3,9 @@
 During a run a generator only appends numbers (`LatencyCollector.record`, a fraction of a microsecond). numpy groups
 them by time window and operation kind when the run ends, or when `SAMPLES_MAX` have accumulated. Latencies that are
 equal at the histogram's resolution are recorded together.
+
+An open loop's latencies and failures are those of the operations that were *due* in the measurement interval. Choosing
+them by their end would leave out the slowest. Throughput and pauses count operations when they end, in either loop.
 """
 
 from __future__ import annotations
@@ -26,6 +29,9 @@ from bench.workloads.distributions import KINDS
 
 SAMPLES_MAX: Final = 2_000_000
 """Samples that are buffered before they are folded into the totals."""
+
+BACKLOG_S: Final = 20.0
+"""How long after its end an open loop goes on sending overdue operations. The rest count as unfinished."""
 
 PAUSE_S_MIN: Final = 0.002
 PAUSES_MAX: Final = 1_000
@@ -90,6 +96,11 @@ class Measurements(msgspec.Struct, kw_only=True):
     """The same for those that failed, or whose outcome is unknown."""
     blocks: dict[str, dict[str, list[list[float]]]] = {}
     """For each of ``histograms``, its counts and its sums in ms by block; empty from a generator of 0.7.0."""
+    completions: dict[str, list[int]] = {}
+    """In an open loop, the operations of each kind that ended in each block."""
+    unfinished: int | None = None
+    slowest_ended_ms: float | None = None
+    """These two are as in `Summary`."""
 
 
 class LatencyCollector:
@@ -109,7 +120,9 @@ class LatencyCollector:
         self._unknown: list[float] = []
         self._histograms: dict[str, dict[str, Any]] = {}
         self._blocks: dict[str, dict[str, Reals]] = {}
-        self._operations = 0
+        self._completions: dict[str, npt.NDArray[np.int64]] = {}
+        self._operations = self._sampled = self._failures = self._uncertain = 0
+        self._slowest_ended_s = 0.0
         self._total = 0
         self._last = window.measured_from
         self._gap = 0.0
@@ -140,6 +153,9 @@ class LatencyCollector:
             self._overlapping += 1
             self._failed_spans += _pack_span(started - window.start, ended - window.start)
         (self._unknown if unknown else self._failed).append(ended)
+        if window.measured_from <= (started if self._open else ended) < window.measured_to:
+            self._uncertain += unknown
+            self._failures += not unknown
         name = type(error).__name__
         self.errors[name] = self.errors.get(name, 0) + 1
 
@@ -147,6 +163,12 @@ class LatencyCollector:
         """Count an open-loop arrival."""
         if self._window.measured_from <= intended < self._window.measured_to:
             self._offered += 1
+
+    def abandon(self, intended: float, now: float) -> None:
+        """Record an arrival that was never sent. Under faults it counts as failed, after a wait until ``now``."""
+        if intended < self._window.measured_to:
+            self._overlapping += 1
+            self._failed_spans += _pack_span(intended - self._window.start, now - self._window.start)
 
     def _fold(self) -> None:
         samples, self._samples = np.frombuffer(self._samples).reshape(-1, 3), bytearray()
@@ -160,11 +182,13 @@ class LatencyCollector:
         self._total += len(ends)
         for index in np.unique(indexes).tolist():
             _record_latencies(self._windows[index], (ends - intended)[indexes == index])
-        counts = (ends >= self._window.measured_from) & (ends < self._window.measured_to)
-        self._operations += int(counts.sum())
+        counted_at = intended if self._open else ends
+        ended, counts = _within(ends, self._window), _within(counted_at, self._window)
+        self._operations += int(ended.sum())
+        self._sampled += int(counts.sum())
         self._waiting_since = float(intended[ends >= self._window.measured_to].min(initial=self._waiting_since))
         self._keep_slow(intended, ends)
-        self._widen_gap(np.sort(ends[counts]))
+        self._widen_gap(np.sort(ends[ended]))
         for kind in np.unique(kinds[counts]).tolist():
             of_kind = counts & (kinds == kind)
             histograms = self._histograms.setdefault(self._kinds[kind], {})
@@ -174,9 +198,17 @@ class LatencyCollector:
                     histogram = histograms.setdefault(origin, results.new_histogram())
                     seconds = (ends - start)[of_kind]
                     _record_latencies(histogram, seconds)
-                    blocks[origin] = _total_by_block(ends[of_kind], seconds, self._window) + blocks.get(origin, 0.0)
+                    totals = _total_by_block(counted_at[of_kind], seconds, self._window)
+                    blocks[origin] = totals + blocks.get(origin, 0.0)
         if self._open:
             self._late.append((starts - intended)[counts])
+            self._slowest_ended_s = float((ends - intended)[ended].max(initial=self._slowest_ended_s))
+            self._count_completions(kinds[ended], ends[ended])
+
+    def _count_completions(self, kinds: npt.NDArray[np.uint8], ends: Reals) -> None:
+        for kind in np.unique(kinds).tolist():
+            counts = np.bincount(_block_indexes(ends[kinds == kind], self._window), minlength=BLOCKS)
+            self._completions[self._kinds[kind]] = counts + self._completions.get(self._kinds[kind], 0)
 
     def _keep_slow(self, starts: Reals, ends: Reals) -> None:
         overlaps = (ends >= self._window.measured_from) & (starts < self._window.measured_to)
@@ -217,8 +249,8 @@ class LatencyCollector:
                 for kind, origins in self._histograms.items()
             },
             operations=self._operations,
-            failures=_within(failed, window),
-            uncertain=_within(unknown, window),
+            failures=self._failures,
+            uncertain=self._uncertain,
             total=self._total,
             gap_s=max(self._gap, since),
             gap_open=since > self._gap,
@@ -234,6 +266,9 @@ class LatencyCollector:
                 kind: {origin: totals.tolist() for origin, totals in origins.items()}
                 for kind, origins in self._blocks.items()
             },
+            completions={kind: counts.tolist() for kind, counts in self._completions.items()},
+            unfinished=max(0, self._offered - self._sampled - self._failures - self._uncertain) if self._open else None,
+            slowest_ended_ms=1e3 * self._slowest_ended_s if self._open else None,
         )
 
     def _count_by_window(self, times: Reals) -> list[int]:
@@ -246,13 +281,17 @@ def decode_spans(data: bytes) -> Reals:
     return np.frombuffer(data, dtype="<f8").reshape(-1, 2)
 
 
-def _within(times: Reals, window: Window) -> int:
-    return int(((times >= window.measured_from) & (times < window.measured_to)).sum())
+def _within(times: Reals, window: Window) -> npt.NDArray[np.bool_]:
+    return (times >= window.measured_from) & (times < window.measured_to)
 
 
-def _total_by_block(ends: Reals, seconds: Reals, window: Window) -> Reals:
-    """Return two rows: the number of operations that ended in each block, and the sum of their latencies in ms."""
-    indexes = np.minimum(((ends - window.measured_from) / window.measured_s * BLOCKS).astype(np.int64), BLOCKS - 1)
+def _block_indexes(times: Reals, window: Window) -> npt.NDArray[np.int64]:
+    return np.minimum(((times - window.measured_from) / window.measured_s * BLOCKS).astype(np.int64), BLOCKS - 1)
+
+
+def _total_by_block(times: Reals, seconds: Reals, window: Window) -> Reals:
+    """Return two rows: the number of operations whose time is in each block, and the sum of their latencies in ms."""
+    indexes = _block_indexes(times, window)
     return np.array([np.bincount(indexes, minlength=BLOCKS), np.bincount(indexes, 1e3 * seconds, BLOCKS)])
 
 
@@ -334,6 +373,9 @@ def _merge_latencies(parts: list[tuple[str, Measurements]]) -> list[Latencies]:
         if all(part.blocks for part in group):
             counts, sums_ms = np.sum([part.blocks[kind][origin] for part in group], axis=0)
             entry.block_counts, entry.block_sums_ms = counts.astype(int).tolist(), sums_ms.round(3).tolist()
+        if all(part.unfinished is not None for part in group):
+            completions = [part.completions.get(kind, [0] * BLOCKS) for name, part in parts if name == region]
+            entry.block_completions = np.sum(completions, axis=0).tolist()
         merged.append(entry)
     return merged
 
@@ -355,7 +397,10 @@ def longest_pause(parts: Iterable[Measurements], from_s: float, to_s: float) -> 
 def _totals(parts: list[tuple[str, Measurements]], window: Window) -> Summary:
     operations = sum(part.operations for _, part in parts)
     shortest = min((part for _, part in parts), key=lambda part: part.gap_s)
+    counts_due = all(part.unfinished is not None for _, part in parts)
     return Summary(
+        unfinished=sum(part.unfinished or 0 for _, part in parts) if counts_due else None,
+        slowest_ended_ms=max(part.slowest_ended_ms or 0.0 for _, part in parts) if counts_due else None,
         operations=operations,
         failed=sum(part.failures for _, part in parts),
         unknown=sum(part.uncertain for _, part in parts),

@@ -10,10 +10,11 @@ from rich.table import Table
 from rich.text import Text
 
 from bench.output import literal_text
-from bench.report.formatting import mean_text
+from bench.report.formatting import duration_text, mean_text
 from bench.report.headlines import describe_caveats, describe_noise, describe_symbols, headline
+from bench.report.impacts import has_impacts, impact_rows
 from bench.report.target_names import with_display_names
-from bench.report.views import ExperimentView, experiments_of
+from bench.report.views import ExperimentView, PointView, experiments_of
 from bench.results import ResultSet
 
 HEADLINE_CALLS: Final = ("start_run", "log_metrics", "log_model", "resolve_alias")
@@ -23,7 +24,7 @@ HEADLINE_CALLS: Final = ("start_run", "log_metrics", "log_model", "resolve_alias
 def print_headlines(views: Sequence[ExperimentView], console: Console) -> None:
     """Print the sentence of each experiment."""
     for view in views:
-        console.print(Text.assemble(literal_text(f"{view.title}: ", "bold"), literal_text(headline(view))))
+        console.print(Text.assemble(literal_text(_lead_in(view, ": "), "bold"), literal_text(headline(view))))
     if symbols := describe_symbols(views):
         console.print(symbols)
     if noise := describe_noise(views):
@@ -31,30 +32,57 @@ def print_headlines(views: Sequence[ExperimentView], console: Console) -> None:
 
 
 def print_brief(result_set: ResultSet, console: Console) -> None:
-    """Print the headlines, and then the latencies by region and call of the experiments without faults."""
+    """Print the headlines, and then by region the latencies of calls, or the longest waits under faults."""
     views = experiments_of(with_display_names(result_set))
     print_headlines(views, console)
     for view in views:
         if (view.calls or view.wide_area) and not any(run.faults for run in view.runs):
             console.print()
-            console.print(literal_text(f"{view.title}, mean ms:", "bold"))
+            console.print(literal_text(f"{_lead_in(view, ', ')}mean ms:", "bold"))
             console.print(_latency_table(view))
+        elif has_impacts(view) and len(view.points) > 1:
+            console.print()
+            console.print(literal_text(f"{_lead_in(view, ', ')}longest wait:", "bold"))
+            console.print(_wait_table(view))
     if caveats := describe_caveats(views):
         console.print(literal_text(f"Caveats on some results: {'; '.join(caveats)}.", "yellow"))
+
+
+def _lead_in(view: ExperimentView, separator: str) -> str:
+    return view.title + (" " if view.title.endswith("?") else separator)
+
+
+def _label(view: ExperimentView, point: PointView) -> str:
+    return f"{point.label} at {point.value}" if len(view.values) > 1 else point.label
+
+
+def _wait_table(view: ExperimentView) -> Table:
+    """Return a column for each region, and a row for each point."""
+    regions = view.region_names or [""]
+    grid = _region_grid(["target"], regions)
+    for point in view.points:
+        waits = {row.region: duration_text(row.longest_wait_ms) for row in impact_rows(point)}
+        grid.add_row(literal_text(_label(view, point)), *(waits.get(region, "–") for region in regions))
+    return grid
+
+
+def _region_grid(titles: Sequence[str], regions: Sequence[str]) -> Table:
+    grid = Table(box=None, padding=(0, 0, 0, 2), header_style="dim")
+    for title in titles:
+        grid.add_column(title, overflow="fold")
+    for region in regions:
+        grid.add_column(literal_text(region or "all clients"), justify="right", overflow="fold")
+    return grid
 
 
 def _latency_table(view: ExperimentView) -> Table:
     """Return a column for each region, and a row for each call and point, so that a cell is one number."""
     calls: list[str | None] = [*sorted(view.calls, key=lambda call: call not in HEADLINE_CALLS)[: len(HEADLINE_CALLS)]]
     regions = view.region_names or [""]
-    grid = Table(box=None, padding=(0, 0, 0, 2), header_style="dim")
-    for title in ["call", "target"] if calls else ["target"]:
-        grid.add_column(title, overflow="fold")
-    for region in regions:
-        grid.add_column(literal_text(region or "all clients"), justify="right", overflow="fold")
+    grid = _region_grid(["call", "target"] if calls else ["target"], regions)
     for call in calls or [None]:
         for point in view.points:
-            label = f"{point.label} at {point.value}" if len(view.values) > 1 else point.label
+            label = _label(view, point)
             means = (point.latency(region=region, kind=call).mean for region in regions)
             # In a table without rules, a space within a number would look like the gap between two columns.
             cells = ("".join(mean_text(mean).split()) for mean in means)

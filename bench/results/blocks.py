@@ -28,7 +28,7 @@ Reals = npt.NDArray[np.float64]
 
 def throughput_blocks(run: RunResult) -> list[float]:
     """Return the operations per second in each block; none if the run recorded no blocks, or is too short."""
-    counts = [entry.block_counts for entry in reported_latencies(run)]
+    counts = [entry.block_completions or entry.block_counts for entry in reported_latencies(run)]
     if not counts or not all(counts) or (run.summary.samples or run.summary.operations) < SAMPLES_MIN:
         return []
     totals = [sum(block) for block in zip(*counts, strict=True)]

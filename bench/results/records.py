@@ -6,10 +6,11 @@ from typing import Any, Final, Literal, TypeAlias
 
 import msgspec
 
-FORMAT: Final = 2
+FORMAT: Final = 3
 """Format version. New fields get defaults; changing a field's meaning increments the version.
 
-Format 1 pooled the latencies of all regions. They are weighted when such a run is read.
+Format 1 pooled the latencies of all regions. They are weighted when such a run is read. Up to format 2, an open loop's
+histograms held the operations that ended in the measurement interval. Such a run has no `Summary.unfinished`.
 """
 
 CEILING_FACTOR: Final = 1.5
@@ -192,7 +193,7 @@ class Series(msgspec.Struct, kw_only=True):
 
 
 class Latencies(msgspec.Struct, kw_only=True):
-    """One latency histogram of the measurement interval."""
+    """A latency histogram of the operations that ended in the measurement interval or, in an open loop, were due."""
 
     region: str
     """The client's region; empty without a topology."""
@@ -202,9 +203,11 @@ class Latencies(msgspec.Struct, kw_only=True):
     hdr: str
     """Microseconds; see `decode_histogram`."""
     block_counts: list[int] = []
-    """The operations that ended in each of the `BLOCKS` blocks; empty in runs of 0.7.0 and earlier."""
+    """The histogram's operations in each of the `BLOCKS` blocks; empty in runs of 0.7.0 and earlier."""
     block_sums_ms: list[float] = []
     """The sum of their latencies."""
+    block_completions: list[int] = []
+    """The operations that ended in each block, which give the throughput. Empty if they are ``block_counts``."""
 
 
 class Summary(msgspec.Struct, kw_only=True):
@@ -240,6 +243,12 @@ class Summary(msgspec.Struct, kw_only=True):
     """How often a silent replica made Synod's client ask the others for the leader, in the whole run."""
     waiting_s: float | None = None
     """How long a client had been waiting at the end of the measurement interval; None if that was not recorded."""
+    unfinished: int | None = None
+    """Operations of an open loop that were due in the interval, but neither completed nor failed. It is None for a
+    closed loop, and for a load generator of 0.8.0 or earlier.
+    """
+    slowest_ended_ms: float | None = None
+    """The highest latency among the operations that ended in the interval; None if it is ``max_ms``."""
 
 
 class FaultEvent(msgspec.Struct, kw_only=True):
@@ -257,6 +266,10 @@ class FaultEvent(msgspec.Struct, kw_only=True):
     """Start and end of the longest time without a completed operation during the fault; None if not measured."""
     late_s: float = 0.0
     """How long its injection or its healing had to wait for that of earlier faults."""
+    address: Literal["", "refused", "silent"] = ""
+    """What the replica's peers saw: refused connections, which start a fast failover, or silence. It is empty if the
+    replica went on answering, and in runs of 0.8.0 and earlier.
+    """
 
     @property
     def is_late(self) -> bool:
@@ -549,7 +562,8 @@ class RunResult(msgspec.Struct, kw_only=True):
         """True if the system was stalled at the end of the interval, so the stall's length is unknown."""
         summary = self.summary
         stall_s = summary.gap_s if summary.waiting_s is None else min(summary.gap_s, summary.waiting_s)
-        return summary.gap_open and stall_s * 1e3 > summary.max_ms + STALL_MARGIN_MS
+        slowest_ms = summary.max_ms if summary.slowest_ended_ms is None else summary.slowest_ended_ms
+        return summary.gap_open and stall_s * 1e3 > slowest_ms + STALL_MARGIN_MS
 
     @property
     def near_null(self) -> bool:

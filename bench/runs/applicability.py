@@ -31,8 +31,8 @@ def require_effect(suite: Suite, options: Mapping[str, Any], declared: Sequence[
     """
     in_containers: set[str] = set()
     for experiment in suite.experiments:
-        selected = _targets_of(experiment, suite.targets)
-        unused = _lacked_by_all([*selected, *_targets_of(experiment, declared)])
+        selected = targets_of(experiment, suite.targets)
+        unused = _lacked_by_all([*selected, *targets_of(experiment, declared)])
         for field in sorted(_lacked_by_all(selected)):
             if _sweeps(experiment, field) or (field in unused and _is_set(experiment.cluster, field)):
                 names = " or ".join(sorted({entry.target for entry in selected}))
@@ -52,7 +52,7 @@ def require_effect(suite: Suite, options: Mapping[str, Any], declared: Sequence[
 def require_one_topology(suite: Suite) -> None:
     """Raise `SuiteError` if a sweep or a target would override ``--topology``."""
     for experiment in suite.experiments:
-        entries = _targets_of(experiment, suite.targets)
+        entries = targets_of(experiment, suite.targets)
         if _sweeps(experiment, "topology") or any("topology" in entry.cluster for entry in entries):
             raise SuiteError(
                 f"--topology: experiment {experiment.name} sets the topology by point or by target: "
@@ -78,7 +78,7 @@ def option_warnings(suite: Suite, given: Collection[str], declared: Sequence[Tar
         if "targets" not in given and {entry.target for entry in declared} & {"synod", "simulated"} == {"simulated"}:
             yield "--protocol runs real processes, although the suite's targets are simulated: add --target simulated"
     for experiment in suite.experiments:
-        yield from _overridden_options(experiment, _targets_of(experiment, suite.targets), given)
+        yield from _overridden_options(experiment, targets_of(experiment, suite.targets), given)
 
 
 def _overridden_options(
@@ -94,7 +94,8 @@ def _overridden_options(
             yield f"{overridden} by a target's cluster.{name}"
 
 
-def _targets_of(experiment: Experiment, entries: Sequence[TargetEntry]) -> list[TargetEntry]:
+def targets_of(experiment: Experiment, entries: Sequence[TargetEntry]) -> list[TargetEntry]:
+    """Return the entries that take part in an experiment."""
     return [entry for entry in entries if not entry.experiments or experiment.name in entry.experiments]
 
 

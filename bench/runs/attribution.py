@@ -91,9 +91,9 @@ class Observer:
 
     async def end(self) -> tuple[list[Stage], list[Resources]]:
         """Return the stage times and the resource usage since `begin`."""
+        machine = self._machine.end()  # first, because the reading of a silent replica takes a timeout
         after = await self._read()
         self.leader = leader_of(after.values())
-        machine = self._machine.end()
         stages: list[Stage] = []
         resources: list[Resources] = []
         quorum = quorum_of(self._cluster.layout.options, len(self._cluster.layout.replicas))

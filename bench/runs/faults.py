@@ -6,6 +6,9 @@ add up, and healing one leaves the others. Partitions separate replicas from eac
 Where replicas have their own networks, the kernel enforces partitions, in the same way for Synod and etcd. It also
 delays the syncs of a cluster that was created with ``disk_faults``; only such a cluster can have a hung disk.
 
+A power-off freezes the process, and kills it only just before its restart. A kill at once would close its sockets, and
+tell its peers what a lost machine cannot. This machine's page cache survives, so no write is lost.
+
 `Timeline` records actual times, the replica that ``leader`` resolved to, and errors. A fault that cannot be injected is
 recorded with its error and never ends the run.
 """
@@ -23,7 +26,7 @@ from typing import Any, Final, Protocol, cast
 import msgspec
 
 from bench.results import FaultEvent
-from bench.suites.faults import ON_DISKS, ON_LINKS, RECONFIGURATIONS, Fault, FaultError, parse_faults
+from bench.suites.faults import CRASHES, ON_DISKS, ON_LINKS, RECONFIGURATIONS, Fault, FaultError, parse_faults
 from deploy import Cluster, ClusterError, ClusterLayout
 from deploy.administration import admin
 from deploy.emulation.topology import load_topology
@@ -37,7 +40,7 @@ RESTART_TIMEOUT_S: Final = 30.0
 
 POLL_S: Final = 0.05
 
-_ON_PROCESSES = frozenset({"kill", "crash", "stop", "pause"})
+_ON_PROCESSES = CRASHES | {"stop", "pause"}
 
 
 class ProcessControl(Protocol):
@@ -164,6 +167,7 @@ class Timeline:
         self._pending.remove(fault)
         event = FaultEvent(at_s=self._now(), kind=fault.kind, detail=fault.text())
         event.late_s = max(0.0, event.at_s - fault.at_s)
+        event.address = fault.address_state(outlives_process=self._members.layout.address_outlives_process)
         self._events.append(event)
         if fault.kind == "heal":
             self._heal_all(wait=False)
@@ -177,6 +181,8 @@ class Timeline:
             active.peer = event.peer = self._resolve(fault.peer, other_than=active.replica)
             event.detail = self._detail(fault, active)
             event.at_s = self._now()
+            if fault.kind == "partition" and active.replica:
+                active = _ActiveFault(msgspec.structs.replace(fault, replica=0, group=(active.replica,)), event)
             if fault.kind in RECONFIGURATIONS:
                 self._reconfigure(active)
                 return
@@ -270,7 +276,7 @@ class Timeline:
                 self._members.kill(active.replica)
             case "stop":
                 self._members.stop(active.replica)
-            case "pause":
+            case "pause" | "power-off":
                 self._members.pause(active.replica)
             case _:
                 try:
@@ -295,7 +301,9 @@ class Timeline:
         # Disks first: a replica cannot restart on a hung one.
         for active in sorted(healed, key=lambda active: active.fault.kind not in ON_DISKS):
             try:
-                if active.fault.kind in {"kill", "crash", "stop"}:
+                if active.fault.kind == "power-off":
+                    self._members.kill(active.replica)
+                if active.fault.kind in {*CRASHES, "stop"}:
                     self._members.start(active.replica, wait=False, timeout_s=RESTART_TIMEOUT_S)
                     started.append(active.replica)
                 elif active.fault.kind == "pause":

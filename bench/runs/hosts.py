@@ -52,7 +52,7 @@ def prepare_hosts(planned: SuitePlan, say: Callable[[str], None]) -> list[str]:
 
 
 def _needs_netem(plan: Plan) -> bool:
-    by_kernel_only = plan.shape.shaping == "netem" or find_target(plan.entry.target).rpc == "etcd"
+    by_kernel_only = clusters.shaping_of(plan.shape) == "netem" or find_target(plan.entry.target).rpc == "etcd"
     return by_kernel_only and clusters.is_shaped(plan.shape)
 
 

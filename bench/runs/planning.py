@@ -30,6 +30,7 @@ from bench.suites.config import (
     validate_load,
     validate_shape,
 )
+from bench.suites.faults import ON_DISKS
 from bench.targets import Target, TargetError, TargetUnavailable, find_target
 from bench.workloads.calls import CALLS, WRITING_CALLS, needs_console
 from bench.workloads.config import Workload, WorkloadError, format_validation_error, load_workload
@@ -47,6 +48,8 @@ OVERHEAD_S = 1.5
 DEPLOYMENT_S = 2.5
 """Estimated time to start and stop a deployment."""
 
+CONTAINERS_S: Final = 30.0
+"""The same in containers."""
 
 NAME_BYTES_MAX: Final = 200
 """Maximum length of a run id, which is used in file names (limit: 255)."""
@@ -76,6 +79,19 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     seed: int
     regions: tuple[str, ...]
     """The client regions; a single empty name without a topology."""
+    shares_deployment: bool = False
+    """True if its faults may be injected into the cluster of the runs before it."""
+
+    @property
+    def needs_new_deployment(self) -> bool:
+        """True if it cannot use the previous run's cluster. Disk faults need one that was started for them."""
+        kinds = {fault.get("kind") for fault in self.experiment.faults}
+        return self.experiment.fresh or bool(kinds & ON_DISKS if self.shares_deployment else kinds)
+
+    @property
+    def deployment_s(self) -> float:
+        """The estimated time to start and stop its cluster."""
+        return CONTAINERS_S if self.shape.runtime in {"docker", "hosts"} else DEPLOYMENT_S
 
     @property
     def clients(self) -> int:
@@ -138,7 +154,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def seconds(self) -> float:
         """The estimated duration, including a new deployment."""
-        return self.load_s + (MIX_OVERHEAD_S if self.workload.calls else OVERHEAD_S) + DEPLOYMENT_S
+        return self.load_s + (MIX_OVERHEAD_S if self.workload.calls else OVERHEAD_S) + self.deployment_s
 
     def announced(self) -> PlannedRun:
         """Return the plan's manifest entry."""
@@ -161,23 +177,39 @@ class SuitePlan(msgspec.Struct, kw_only=True):
 
 def plan_suite(suite: Suite) -> SuitePlan:
     """Expand ``suite`` into runs. Raises `SuiteError`."""
-    plans: list[Plan] = []
     skipped: list[Skipped] = []
     if not suite.targets:
         raise SuiteError("suite.targets: there is none (name one with --target or --protocol)")
-    for experiment in suite.experiments:
-        supported = _supported_targets(suite, experiment, skipped)
-        for repetition in range(experiment.repetitions or suite.repetitions):
-            for value, entry in _run_order(
-                suite, _values(experiment), supported if repetition % 2 == 0 else supported[::-1]
-            ):
-                plan = resolve(experiment, entry, value, repetition=repetition, seed=suite.seed)
-                if _skip_reason(plan, find_target(entry.target)(plan.entry, plan.shape)):
-                    continue  # reported by `_supported_targets`
-                plans.append(plan)
+    supported = {experiment.name: _supported_targets(suite, experiment, skipped) for experiment in suite.experiments}
+    # `_supported_targets` has recorded why the other points are skipped.
+    plans = [
+        plan
+        for plan in _expand(suite, supported)
+        if not _skip_reason(plan, find_target(plan.entry.target)(plan.entry, plan.shape))
+    ]
     if not plans:
         raise SuiteError("nothing is left to run: " + "; ".join(f"{each.label}: {each.reason}" for each in skipped))
     return SuitePlan(plans=_with_unique_ids(plans), skipped=skipped)
+
+
+def _expand(suite: Suite, entries: Mapping[str, Sequence[TargetEntry]]) -> list[Plan]:
+    """Return the runs in order, given the targets of each experiment. Every other repetition reverses the targets."""
+    plans = [
+        resolve(experiment, entry, value, repetition=repetition, seed=suite.seed)
+        for experiment in suite.experiments
+        for repetition in range(experiment.repetitions or suite.repetitions)
+        for value, entry in _run_order(suite, _values(experiment), entries[experiment.name][:: (-1) ** repetition])
+    ]
+    if suite.turns != "deployments":
+        return plans
+    plans.sort(key=lambda plan: (plan.repetition, (-1) ** plan.repetition * suite.targets.index(plan.entry)))
+    return [msgspec.structs.replace(plan, shares_deployment=True) for plan in plans]
+
+
+def expected_suite_s(suite: Suite) -> float:
+    """Estimate a suite's duration if every target can run it. Nothing is probed."""
+    entries = {experiment.name: applicability.targets_of(experiment, suite.targets) for experiment in suite.experiments}
+    return expected_s(_expand(suite, entries))
 
 
 def expected_s(plans: Sequence[Plan]) -> float:
@@ -185,10 +217,9 @@ def expected_s(plans: Sequence[Plan]) -> float:
     total, deployed = 0.0, ""
     resident: set[tuple[str, str]] = set()
     for plan in plans:
-        alone = plan.experiment.fresh or bool(plan.experiment.faults)
         running = plan.deployment == deployed or (plan.experiment.name, plan.deployment) in resident
-        total += plan.seconds - (0.0 if alone or not running else DEPLOYMENT_S)
-        deployed = "" if alone else plan.deployment
+        total += plan.seconds - (plan.deployment_s if running and not plan.needs_new_deployment else 0.0)
+        deployed = "" if plan.experiment.fresh or plan.experiment.faults else plan.deployment
         if plan.experiment.resident:
             resident.add((plan.experiment.name, plan.deployment))
     return total
@@ -224,9 +255,7 @@ def _with_unique_ids(plans: Sequence[Plan]) -> list[Plan]:
 def _supported_targets(suite: Suite, experiment: Experiment, skipped: list[Skipped]) -> list[TargetEntry]:
     """Return the targets that support at least one point, and add each distinct reason to ``skipped``."""
     supported = []
-    for entry in suite.targets:
-        if entry.experiments and experiment.name not in entry.experiments:
-            continue
+    for entry in applicability.targets_of(experiment, suite.targets):
         can = False
         reasons: dict[str, None] = {}
         label = entry.label

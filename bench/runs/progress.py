@@ -79,8 +79,7 @@ class ProgressDisplay:
         self._done = done
         self._progress.update(self._runs, total=self._total, completed=done)
         already = f", {done} of them already done" if done else ""
-        slower = ", plus the time to start containers" if any(plan.shape.driver == "docker" for plan in plans) else ""
-        self.message(f"{len(plans)} runs{already}; about {left // 60:.0f} min {left % 60:.0f} s to go{slower}")
+        self.message(f"{len(plans)} runs{already}; about {left // 60:.0f} min {left % 60:.0f} s to go")
 
     def started(self, what: str) -> None:
         self._progress.update(self._runs, description=printable(what))

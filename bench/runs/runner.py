@@ -17,10 +17,9 @@ import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 import msgspec
-from msgspec.structs import replace
 
 from bench import results
 from bench.load.clients import Credentials
@@ -34,7 +33,6 @@ from bench.results.inputs import CODE_INPUTS
 from bench.runs import hosts
 from bench.runs.ceilings import CEILING_S, ceiling_of, measure_ceiling, missing_ceilings, record_null_baseline
 from bench.runs.inputs import (
-    changed_inputs,
     describe_changed_modules,
     describe_inputs,
     input_digests,
@@ -43,6 +41,7 @@ from bench.runs.inputs import (
 )
 from bench.runs.planning import Plan, SuitePlan, plan_suite
 from bench.runs.progress import ProgressListener
+from bench.runs.resumption import require_resumable
 from bench.runs.single_run import measure
 from bench.suites.config import Load, Suite, SuiteError
 from bench.suites.faults import FaultError, parse_faults
@@ -68,8 +67,6 @@ ONE_BY_ONE: Final = (
 )
 
 STALLED_STEPS: Final = 2
-
-DIFFERENCES_SHOWN: Final = 3
 
 CALIBRATIONS: Final = "calibrations"
 """Subdirectory of the results that holds the calibration passes."""
@@ -177,6 +174,11 @@ def _load_warnings(plans: list[Plan]) -> list[str]:
         name, keys = plan.experiment.name, plan.workload.distribution
         if plan.load.loop == "open" and not plan.workload.calls and plan.load.in_flight != Load().in_flight:
             result.append(f"{name}: in_flight has no effect with a rate: an open loop does not wait for responses")
+        # An omitted rate is the default's own object, so this also finds a given rate that equals the default.
+        has_rate = plan.experiment.load.rate is not Load().rate or plan.point.axis == "load.rate"
+        if plan.load.loop == "closed" and plan.point.axis != "load.loop":
+            ignored = ["rate"] * has_rate + ["arrivals"] * (plan.load.arrivals != Load().arrivals)
+            result += [f'{name}: {field} has no effect in a closed loop: set load.loop = "open"' for field in ignored]
         if keys.kind == "uniform" and keys != Distribution():
             result.append(f"{name}: the keys are uniform: the distribution's parameters need another distribution.kind")
         if keys.kind == "normal" and max(keys.mean, keys.deviation) > 1:
@@ -209,20 +211,9 @@ class _SuiteRunner:
         configuration = msgspec.to_builtins(self._suite)
         announced = [plan.announced() for plan in planned.plans]
         if (self._directory / results.MANIFEST).exists():
-            manifest = results.read_manifest(self._directory)
-            differences = list(_differences(_comparable(manifest.suite), _comparable(configuration), "suite"))
-            if differences and all(".repetitions was " in each for each in differences):
-                raise SuiteError(
-                    f"the number of repetitions cannot be changed in {self._directory} ({differences[0]}). "
-                    "Nothing was run: use another directory, or the same number to resume"
-                )
-            if differences:
-                raise SuiteError(
-                    f"{self._directory} holds the results of another suite or of other targets "
-                    f"({'; '.join(differences[:DIFFERENCES_SHOWN])}): "
-                    "use another directory, or the same suite and options to resume"
-                )
-            self._require_same_inputs(manifest)
+            stored = results.read_results(self._directory)
+            require_resumable(stored, self._suite, self._plans, self._inputs)
+            manifest = stored.manifest
             manifest.modules = module_digests(self._plans)
             manifest.planned, manifest.skipped = announced, planned.skipped
             return manifest
@@ -240,19 +231,6 @@ class _SuiteRunner:
             notes=[INTERLEAVED if self._suite.turns == "points" else ONE_BY_ONE],
             modules=module_digests(self._plans),
         )
-
-    def _require_same_inputs(self, manifest: Manifest) -> None:
-        plans = {plan.id: plan for plan in self._plans}
-        for run in results.read_results(self._directory).runs:
-            if run.failure is not None or run.id not in plans:
-                continue
-            changed = changed_inputs(run, plans[run.id], self._inputs[run.id])
-            if changed:
-                modules = describe_changed_modules(changed, manifest.modules, self._plans)
-                raise SuiteError(
-                    f"{describe_inputs(changed)} changed since {run.id} was stored in {self._directory}{modules}. "
-                    "Nothing was run: use another directory, or undo the change to resume"
-                )
 
     def _stop_if_edited(self, plan: Plan) -> None:
         """Raise `SuiteInterrupted` if a file that each run reads again has changed since the suite began."""
@@ -417,13 +395,14 @@ class _SuiteRunner:
 
     async def _deploy(self, plan: Plan) -> Target:
         """Return the plan's deployment, reusing the previous one if possible."""
-        fresh = plan.experiment.fresh or bool(plan.experiment.faults)
+        fresh = plan.needs_new_deployment
         kind = find_target(plan.entry.target)
         # A simulated cluster is deterministic, so each repetition needs a new one with a different seed.
         wanted = f"{plan.deployment}/{plan.repetition}" if kind.simulated else plan.deployment
-        group = f"{plan.experiment.name}/" if plan.experiment.resident else ""
+        group = f"{plan.experiment.name}/" if plan.experiment.resident and not plan.experiment.faults else ""
         wanted = group + wanted
         if self._target is not None and self._deployed == wanted and not fresh:
+            self._target.faults = plan.experiment.faults
             return self._target
         if self._target is not None and group and self._deployed.startswith(group) and not fresh:
             self._idle[self._deployed] = self._target
@@ -534,48 +513,6 @@ class _SuiteRunner:
         self._manifest.notes.append(f"{mark}): {message}" if message else f"{mark}): not installed")
         self._save()
         self._progress.message(self._manifest.notes[-1])
-
-
-def _comparable(configuration: dict[str, Any]) -> object:
-    """Normalize a suite for the check on resuming.
-
-    Fields that were added since it was stored get their defaults. Titles are dropped: releases may word them
-    differently. So is the setting that the gateway target of 0.3.0 added to the stored suite, and
-    ``history.explicit``, which 0.7.0 and earlier did not record.
-    """
-    try:
-        suite = msgspec.convert(configuration, Suite)
-    except msgspec.ValidationError:
-        return configuration
-    experiments = [
-        replace(
-            e,
-            title="",
-            cluster=replace(
-                e.cluster, node=dict(item for item in e.cluster.node.items() if item != ("etcd", {"enabled": True}))
-            ),
-            history=replace(e.history, explicit=False),
-            sweep=e.sweep and replace(e.sweep, title=""),
-            faults=[{name: value for name, value in fault.items() if value} for fault in e.faults],
-        )
-        for e in suite.experiments
-    ]
-    return msgspec.to_builtins(replace(suite, summary="", experiments=experiments))
-
-
-def _differences(stored: object, wanted: object, path: str) -> Iterator[str]:
-    """Describe each field in which two suites differ."""
-    if isinstance(stored, dict) and isinstance(wanted, dict):
-        for name in stored | wanted:
-            yield from _differences(stored.get(name), wanted.get(name), f"{path}.{name}")
-    elif isinstance(stored, list | tuple) and isinstance(wanted, list | tuple):
-        if len(stored) != len(wanted):
-            yield f"{path} had a length of {len(stored)}, not {len(wanted)}"
-            return
-        for index, (one, other) in enumerate(zip(stored, wanted, strict=True)):
-            yield from _differences(one, other, f"{path}[{index}]")
-    elif stored != wanted:
-        yield f"{path} was {stored!r}, not {wanted!r}"
 
 
 def default_command() -> list[str]:

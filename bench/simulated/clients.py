@@ -8,7 +8,7 @@ Operations have no timeout.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Any, Final
 
 import msgspec
@@ -17,7 +17,7 @@ from bench.load.closed_loop import PAUSE_AFTER_FAILURE_S
 from bench.load.driver import arrival_times
 from bench.load.generator import GeneratorSpec
 from bench.load.history import Recorder
-from bench.load.measurements import LatencyCollector
+from bench.load.measurements import BACKLOG_S, LatencyCollector
 from bench.simulated.costs import Costs
 from bench.simulated.replica import size_of
 from bench.simulated.routing import FollowerChoice, FollowerRead
@@ -189,6 +189,11 @@ class SimulatedClient:
             return
         self._contacted.remove(replica)
         self._resend(exactly_once=exactly_once)
+
+    def reconnect(self, lost: Collection[int]) -> None:
+        """Send again what is in flight at the ``lost`` replicas, whose processes ended. Another one now listens."""
+        if any(replica in lost for _, replica, _ in self.awaited()):
+            self._resend(exactly_once=self.resends_writes)
 
     def awaited(self) -> Iterator[tuple[str, int, int]]:
         """Yield each kind of request that is in flight, with its replica and the number answered so far."""
@@ -393,5 +398,8 @@ class SimulatedLoad:
                 self._next()
             else:
                 self._world.after(PAUSE_AFTER_FAILURE_S, self._next)
+        elif now > self._end + BACKLOG_S:
+            while self._waiting:
+                self._collector.abandon(self._waiting.pop(), now)
         elif self._waiting:
             self._issue(next(self._operations), self._waiting.pop(0))

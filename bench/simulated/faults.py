@@ -1,4 +1,4 @@
-"""Crashes, pauses, partitions and disk faults in virtual time: the counterpart of `bench.runs.faults.Timeline`.
+"""The fault schedule in virtual time: the counterpart of `bench.runs.faults.Timeline`.
 
 A restart takes no time besides replaying the log. A partition separates replicas from each other, not from clients.
 """
@@ -11,16 +11,17 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from bench.results import FaultEvent
-from bench.suites.faults import ON_DISKS, Fault
+from bench.suites.faults import CRASHES, ON_DISKS, Fault
 from replica.simulation.environment.world import World
 
-KINDS: Final = ("kill", "crash", "pause", "partition", *sorted(ON_DISKS), "heal")
+KINDS: Final = ("kill", "crash", "pause", "partition", "power-off", *sorted(ON_DISKS), "heal")
 
 
 class Condition(NamedTuple):
     """What the active faults together do to one replica."""
 
     down: bool
+    powered_off: bool
     paused: bool
     sync_delay_s: float
     sides: tuple[bool, ...]
@@ -61,7 +62,7 @@ class FaultInjector:
         self._world.at(end, self._heal)
 
     def _inject(self, fault: Fault) -> None:
-        event = FaultEvent(at_s=fault.at_s, kind=fault.kind, detail=fault.text())
+        event = FaultEvent(at_s=fault.at_s, kind=fault.kind, detail=fault.text(), address=fault.address_state())
         self.events.append(event)
         if fault.kind == "heal":
             self._heal()
@@ -104,7 +105,8 @@ class FaultInjector:
     def _condition_of(self, replica: int) -> Condition:
         own = [active.fault for active in self._active if replica in active.replicas]
         return Condition(
-            down=any(fault.kind in {"kill", "crash"} for fault in own),
+            down=any(fault.kind in CRASHES for fault in own),
+            powered_off=any(fault.kind == "power-off" for fault in own),
             paused=any(fault.kind == "pause" for fault in own),
             sync_delay_s=sum(fault.sync_delay_s for fault in own),
             sides=tuple(replica in active.replicas for active in self._active if active.fault.kind == "partition"),

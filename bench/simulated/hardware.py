@@ -70,10 +70,10 @@ class Disk:
 
     Args:
         sync_mode: ``inline``, ``thread``, or ``auto``, which is inline until a fault slows the syncs.
-        durable: If False, syncs take no time.
+        durable: If False, syncs take no time and make nothing durable.
     """
 
-    def __init__(self, world: World, cpu: Cpu, costs: Costs, *, sync_mode: str, durable: bool) -> None:
+    def __init__(self, world: World, cpu: Cpu, costs: Costs, tables: Tables, *, sync_mode: str, durable: bool) -> None:
         self.inline = sync_mode != "thread"
         self.syncing = False
         self.syncs = 0
@@ -81,6 +81,9 @@ class Disk:
         """The time that faults add to each sync."""
         self._world = world
         self._cpu = cpu
+        self._tables, self._durable = tables, durable
+        self._covered = 0
+        """The commits that were written before the current sync began."""
         self._sync_s = costs.sync_s if durable else 0.0
         self._commit_s = costs.commit_s
         self._adaptive = sync_mode == "auto"
@@ -112,6 +115,7 @@ class Disk:
         self.syncing = on_durable is not None
         if on_durable is not None:
             self.syncs += 1
+            self._covered = len(self._tables.commits)
             self._cpu.busy_s += self._commit_s
             self._world.after(self._sync_s, self._end_sync, on_durable)
 
@@ -121,6 +125,8 @@ class Disk:
             self._delayed_s = min(delayed_s + STALL_POLL_S, self.delay_s)
             self._world.after(self._delayed_s - delayed_s, self._end_sync, on_durable)
             return
+        if self._durable:
+            self._tables.synced = max(self._tables.synced, self._covered)
         (self._cpu.unblock if self.inline else self._cpu.call_soon)(on_durable)
         self._delayed_s, self._last_delay_s = 0.0, delayed_s
         self._slow_syncs += delayed_s > SLOW_SYNC_S
@@ -134,6 +140,17 @@ class Tables:
 
     def __init__(self) -> None:
         self._tables: dict[str, SortedDict] = {}
+        self.commits: list[Sequence[Write]] = []
+        self.synced = 0
+        """How many of the commits are on disk."""
+
+    def after_power_loss(self) -> Tables:
+        """Return a copy without the commits that were not synced."""
+        survivor = Tables()
+        for writes in self.commits[: self.synced]:
+            survivor.write(writes)
+        survivor.synced = self.synced
+        return survivor
 
     def _table(self, name: str) -> SortedDict:
         return self._tables.setdefault(name, SortedDict())
@@ -148,6 +165,7 @@ class Tables:
             yield key, rows[key]
 
     def write(self, writes: Sequence[Write]) -> None:
+        self.commits.append(writes)
         for write in writes:
             rows = self._table(write.table)
             if isinstance(write, Put):

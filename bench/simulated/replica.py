@@ -1,7 +1,8 @@
 """A replica in virtual time: hosts the production scheduler, and charges its actions to one CPU and one disk.
 
 Output leaves once the CPU has done the work before it. Messages to one destination share a frame, unless
-batching is off. A crash ends only the process, so every written record survives, and is stored unencoded.
+batching is off. A crash ends only the process, so every written record survives. A power loss also takes the records
+that were not synced, and the state, which is then rebuilt from the log.
 """
 
 from __future__ import annotations
@@ -79,9 +80,8 @@ class SimulatedReplica:
         self.replica = replica
         self.spec = spec
         self.cpu = Cpu(world)
-        self.disk = Disk(world, self.cpu, costs, sync_mode=sync_mode, durable=durable)
         self.sent_bytes = self.received_bytes = self.sent_messages = 0
-        self.crashed = False
+        self.crashed = self.lost_power = False
         self._incarnation = 1
         self._earlier_counts: Counter[str] = Counter()
         self.available = True
@@ -96,6 +96,9 @@ class SimulatedReplica:
         self._random = random.Random(f"{world.seed}/protocol/{replica}")
         if previous is not None:
             self._recover(previous)
+        if durable:
+            self._tables.synced = len(self._tables.commits)  # a replica syncs what it has recovered
+        self.disk = Disk(world, self.cpu, costs, self._tables, sync_mode=sync_mode, durable=durable)
         state = self.state
         self._redirects_reads = offered.follower_reads and offered.routing == "leader" and not offered.follower_writes
         self.coordinator = ProtocolDriver(
@@ -153,7 +156,7 @@ class SimulatedReplica:
         self._tables, self.state, self._random = previous._tables, previous.state, previous._random
         self._incarnation = previous._incarnation + 1
         self._earlier_counts = previous.counters
-        self.state.crash(self._random, power=False)
+        self.state.crash(self._random, power=previous.lost_power)
         self.state.recover(None, {})
         self.cpu.busy_s, self.sent_messages = previous.busy_s, previous.sent_messages
         self.sent_bytes, self.received_bytes = previous.sent_bytes, previous.received_bytes
@@ -191,8 +194,21 @@ class SimulatedReplica:
 
     def reconnect(self, peer: ReplicaId) -> None:
         """Start a new stream to ``peer``, after messages may have been lost."""
+        self.coordinator.on_connected(peer)
         self._streams.connect(peer)
         self.post(PeerReset(peer))
+
+    def on_refused(self, peer: ReplicaId) -> None:
+        """Handle the end of the stream to ``peer``, whose address refuses a new one."""
+        self.coordinator.links.tracker(peer).reset(connected=False)
+        if event := self.coordinator.on_refused(peer, self.world.now):
+            self.post(event)
+
+    def power_off(self) -> None:
+        """End the process, and lose what was not synced. Nothing tells its clients, so it still seems available."""
+        self.crashed = self.lost_power = True
+        self.cpu.set_paused(True)
+        self._tables = self._tables.after_power_loss()
 
     def crash(self) -> None:
         """End the process."""

@@ -104,6 +104,8 @@ class Simulation:
         self._interrupted = False
         self._watchdogs: dict[int, DiskWatchdog] = {}
         self._blocked: set[tuple[int, int]] = set()
+        self._refused: set[tuple[int, int]] = set()
+        """The pairs of a running replica and a peer whose address refuses its connections."""
         self._one_by_one = not shape.batching or bool(shape.simulated.get(ONE_BY_ONE))
         self.fault_events: list[FaultEvent] = []
         ids = range(1, shape.replicas + 1)
@@ -380,7 +382,7 @@ class Simulation:
 
     def _apply_faults(self, conditions: Mapping[int, Condition]) -> None:
         for replica, condition in conditions.items():
-            self._set_down(replica, down=condition.down)
+            self._set_process(replica, condition)
             self.replicas[replica].cpu.set_paused(condition.down or condition.paused)
             self.replicas[replica].disk.delay_s = condition.sync_delay_s
         blocked = {
@@ -392,23 +394,49 @@ class Simulation:
             server = self.replicas[replica]
             server.cpu.call_soon(partial(server.reconnect, peer))
         self._blocked = blocked
+        self._refuse_connections(conditions)
         if not blocked and not any(condition.paused for condition in conditions.values()):
             for client in self._clients.values():
                 client.avoided.clear()
 
-    def _set_down(self, replica: int, *, down: bool) -> None:
+    def _refuse_connections(self, conditions: Mapping[int, Condition]) -> None:
+        """Let each replica find out which of the machines that it can reach run no process."""
+        refused = {
+            (replica, peer)
+            for (replica, own), (peer, other) in permutations(conditions.items(), 2)
+            if not own.down and other.down and not other.powered_off and own.sides == other.sides
+        }
+        for replica, peer in sorted(refused - self._refused):
+            # The reset of the stream arrives, and then a new connection takes a round trip to be refused.
+            delay_ms = 2 * self._link(peer, replica).delay_ms + self._link(replica, peer).delay_ms
+            notify = partial(self._notify_refusal, replica, peer)
+            self.world.after(delay_ms / 1000, self.replicas[replica].cpu.call_soon, notify)
+        self._refused = refused
+
+    def _notify_refusal(self, replica: int, peer: int) -> None:
+        if (replica, peer) in self._refused:
+            self.replicas[replica].on_refused(peer)
+
+    def _set_process(self, replica: int, condition: Condition) -> None:
         server = self.replicas[replica]
-        if down == server.crashed:
-            return
-        if down:
-            server.crash()
-            for client in self._clients.values():  # their connections are reset
-                fail_over = partial(client.fail_over, replica, exactly_once=client.resends_writes)
-                self.world.after(self._link(replica, client.endpoint).delay_ms / 1000, fail_over)
-        else:
+        if condition.powered_off:
+            if not server.lost_power:
+                server.power_off()
+        elif condition.down:
+            if not server.crashed or server.available:
+                server.crash()
+                self._notify_clients(replica, lambda each: each.fail_over(replica, exactly_once=each.resends_writes))
+        elif server.crashed:
             self.replicas[replica] = self._new_replica(replica=replica, previous=server)
             self.replicas[replica].start()
             self._watch_disk(replica)
+            # A real client keeps trying the addresses that refuse it, so it finds the first replica that is back.
+            lost = {replica, *(peer for peer, other in self.replicas.items() if other.crashed and not other.available)}
+            self._notify_clients(replica, lambda client: client.reconnect(lost))
+
+    def _notify_clients(self, replica: int, notify: Callable[[SimulatedClient], None]) -> None:
+        for client in self._clients.values():
+            self.world.after(self._link(replica, client.endpoint).delay_ms / 1000, notify, client)
 
     def _client(self, spec: GeneratorSpec) -> SimulatedClient:
         endpoint = -1 - len(self._clients)

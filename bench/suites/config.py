@@ -161,12 +161,15 @@ class ClusterShape(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     """
     driver: Literal["process", "docker", "namespace"] = "process"
     """Whether replicas run as local processes, in containers or in network namespaces."""
-    shaping: Literal["auto", "netem", "relay", "transport", "none"] = "auto"
+    shaping: Literal["auto", "netem", "relay", "transport", "none", "packets"] = "auto"
     """How links between replicas are shaped. netem and the relay also shape clients inside the replicas' network; all
-    other clients are shaped in the client transport.
+    other clients are shaped in the client transport. ``packets`` is netem where the kernel has it, and the relay
+    elsewhere.
     """
     image: str = ""
-    """Container image; empty for the one that `synod cluster image` builds."""
+    """Container image; empty for the one that `synod cluster image` builds. If an experiment names ``synod:bench``,
+    `synod bench` builds that image whenever it is missing or has other code.
+    """
     endpoints: str = ""
     """The addresses of a running cluster. This field and the next three are set by `synod bench run --endpoints`."""
     prefix: str = ""
@@ -291,9 +294,10 @@ class Suite(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     """Seed from which all operations and arrival times are derived."""
     repetitions: int = 3
     """Repetitions of each point. Confidence intervals are computed over them."""
-    turns: Literal["points", "targets"] = "points"
+    turns: Literal["points", "targets", "deployments"] = "points"
     """Run order within a repetition. ``points`` runs all targets at one point before the next. ``targets`` runs all
-    points of one target first, which needs fewer deployments but is less fair on a shared machine.
+    points of one target first, which needs fewer deployments but is less fair on a shared machine. ``deployments``
+    runs all experiments of one target first, on one cluster until a run has injected faults.
     """
     targets: list[TargetEntry] = []
     """The systems under test."""

@@ -11,12 +11,13 @@ A fault is a table in a suite file, or the equivalent text of a `--fault` flag:
 | kind | effect | required fields |
 | --- | --- | --- |
 | ``kill``, ``crash`` | ``kill -9``; healing restarts the replica from its data | ``replica`` |
+| ``power-off`` | a lost machine: the replica falls silent; healing restarts it from its data | ``replica`` |
 | ``stop`` | graceful shutdown; healing restarts the replica | ``replica`` |
 | ``pause`` | SIGSTOP; healing resumes the replica | ``replica`` |
 | ``drop`` | drops all messages from ``replica`` to ``peer`` | ``replica`` |
 | ``slow`` | delays messages from ``replica`` to ``peer`` | ``replica``, ``delay_ms`` |
 | ``flaky`` | drops a fraction of the messages from ``replica`` to ``peer`` | ``replica``, ``loss`` |
-| ``partition`` | blocks messages between ``group`` and the other replicas, both ways | ``group`` |
+| ``partition`` | cuts replicas off from the others, both ways | ``group`` or ``replica`` |
 | ``slow-disk`` | delays every fsync of ``replica`` | ``replica``, ``delay_ms`` |
 | ``hung-disk`` | blocks every fsync of ``replica``; healing lets them complete | ``replica`` |
 | ``heal`` | heals all active faults | |
@@ -33,7 +34,8 @@ next. The report gives the actual times, and flags a fault that was more than ha
 Without ``peer``, a link fault affects all links of the replica. Examples of the text form: ``5s kill leader``,
 ``2s pause 3 for 1.5s``, ``2s drop 1 -> 2``, ``2s slow leader 50ms for 3s``, ``2s flaky 2 -> 1 0.3``,
 ``4s partition 1,2 for 2s``, ``1s slow-disk leader 20ms``, ``8s heal``, ``3s replace follower``,
-``2s hung-disk leader for 5s``, ``3s switch fpaxos q1=3 q2=1``, ``3s kill region ohio for 5s``.
+``2s hung-disk leader for 5s``, ``3s switch fpaxos q1=3 q2=1``, ``3s power-off region ohio for 5s``,
+``2s partition leader``.
 """
 
 from __future__ import annotations
@@ -48,6 +50,7 @@ import msgspec
 from replica.files.textfiles import parse_scalar
 
 __all__ = [
+    "CRASHES",
     "ON_DISKS",
     "ON_LINKS",
     "RECONFIGURATIONS",
@@ -74,11 +77,14 @@ Kind: TypeAlias = Literal[
     "remove",
     "replace",
     "switch",
+    "power-off",
 ]
 
 ON_DISKS: Final = frozenset({"slow-disk", "hung-disk"})
-_ON_REPLICAS: Final = ON_DISKS | {"kill", "crash", "stop", "pause", "remove", "replace"}
-_ON_REGIONS: Final = ("kill", "crash", "stop", "pause", "partition")
+CRASHES: Final = frozenset({"kill", "crash", "power-off"})
+"""The faults that end a process without a shutdown."""
+_ON_REPLICAS: Final = ON_DISKS | CRASHES | {"stop", "pause", "remove", "replace"}
+_ON_REGIONS: Final = ("kill", "crash", "stop", "pause", "partition", "power-off")
 RECONFIGURATIONS: Final = frozenset({"add", "remove", "replace", "switch"})
 ON_LINKS: Final = frozenset({"drop", "slow", "flaky"})
 _DELAYED: Final = frozenset({"slow", "slow-disk"})
@@ -140,14 +146,15 @@ class Fault(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
                 raise FaultError(f"{field}: {named} is not a replica id")
         if self.region and (self.kind not in _ON_REGIONS or self.replica or self.group):
             raise FaultError(f"region: is for {', '.join(_ON_REGIONS)}, in place of replica or group")
-        if not self.region:
+        isolates_one = self.kind == "partition" and bool(self.replica) and not self.group
+        if not (self.region or isolates_one):
             forms = 'an id such as 2, "leader" or "follower"'
             self._check_field("replica", self.kind in _ON_REPLICAS | ON_LINKS, bool(self.replica), forms)
         if self.kind not in ON_LINKS and self.peer:
             raise FaultError(f"peer: {self.kind} has none")
         if self.peer and self.peer == self.replica:
             raise FaultError("peer: a replica has no link to itself")
-        if not self.region:
+        if not (self.region or isolates_one):
             self._check_field("group", self.kind == "partition", bool(self.group), "ids such as 1,2")
 
     def _check_field(self, field: str, is_needed: bool, is_given: bool, what: str = "one") -> None:
@@ -166,6 +173,12 @@ class Fault(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
         """The time that the fault adds to each of its replica's syncs."""
         return {"hung-disk": inf, "slow-disk": self.delay_ms / 1000}.get(self.kind, 0.0)
 
+    def address_state(self, *, outlives_process: bool = True) -> Literal["", "refused", "silent"]:
+        """Return what peers see at the replica's address during the fault; empty if it goes on answering."""
+        if self.kind in {"kill", "crash", "stop"}:
+            return "refused" if outlives_process else "silent"
+        return "silent" if self.kind in {"pause", "partition", "power-off"} else ""
+
     def text(self) -> str:
         """Describe the fault for a plot or a table."""
         if self.region:
@@ -177,7 +190,7 @@ class Fault(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
             case "switch":
                 options = (f"{name}={value}" for name, value in self.options.items())
                 return " ".join(["switch to", self.protocol, *options])
-            case "partition":
+            case "partition" if self.group:
                 return f"partition {','.join(map(str, self.group))}"
             case "slow":
                 return f"slow {link} by {self.delay_ms:g} ms"
@@ -223,9 +236,7 @@ def parse_fault(text: str) -> Fault:
     kind = result["kind"]
     table: dict[str, Any] = {"at_s": _number("at_s", result["at"]), "kind": kind}
     who = result["who"]
-    if who and kind == "partition":
-        if not who[0].isdigit():
-            raise FaultError(f"fault {text!r}: group: partition needs ids such as 1,2, or a region, not {who!r}")
+    if who and kind == "partition" and who[0].isdigit():
         table["group"] = [int(part) for part in who.split(",")]
     elif who:
         table["replica"] = _name("replica", who)
@@ -267,7 +278,7 @@ def _check_members(faults: Sequence[Fault], replicas: int) -> None:
             raise FaultError(f"faults[{number}]: there is no replica {max(named)} among {highest}")
         if left := gone.intersection(named):
             raise FaultError(f"faults[{number}]: replica {min(left)} is no longer a member at {fault.at_s:g} s")
-        if fault.kind == "partition" and len(set(fault.group)) >= replicas:
+        if fault.kind == "partition" and len(set(fault.group)) + bool(fault.replica) >= replicas:
             raise FaultError(f"faults[{number}]: group: no replica is left on the other side")
         if fault.kind == "remove" and replicas == 1:
             raise FaultError(f"faults[{number}]: the last member cannot be removed")

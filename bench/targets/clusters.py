@@ -33,6 +33,20 @@ def in_containers(shape: ClusterShape) -> bool:
     return shape.runtime in {"docker", "hosts"}
 
 
+def shaping_of(shape: ClusterShape) -> Shaping:
+    """Return the requested shaping, with ``packets`` resolved to the method that the driver's kernel allows."""
+    if shape.shaping != "packets":
+        return shape.shaping
+    if shape.hosts:  # they have no relay
+        return "netem"
+    if shape.congestion_control:  # only the relay can select it
+        return "relay"
+    try:
+        return "relay" if _netem(shape.driver, shape.image) else "netem"
+    except ShapingError:  # `check_driver` says what is missing
+        return "relay"
+
+
 def check_driver(shape: ClusterShape, *, etcd_image: str = "") -> None:
     """Raise `TargetUnavailable` if the requested driver cannot run here. Hosts are checked when the suite starts."""
     wanted = _layout(shape.runtime, shape.image)
@@ -41,7 +55,8 @@ def check_driver(shape: ClusterShape, *, etcd_image: str = "") -> None:
         find_driver(wanted.driver).check(wanted)
     except DriverError as error:
         raise TargetUnavailable(str(error)) from None
-    if reason := _relay_refusal(shape.runtime, shape.image, shape.topology, shape.shaping, shape.congestion_control):
+    shaping = shaping_of(shape)
+    if reason := _relay_refusal(shape.runtime, shape.image, shape.topology, shaping, shape.congestion_control):
         raise TargetUnavailable(reason)
 
 
@@ -77,7 +92,7 @@ def is_shaped(shape: ClusterShape) -> bool:
 
 def packet_shaping_refusal(shape: ClusterShape, links: str) -> str:
     """Return why ``links``, which only netem or the relay can shape, cannot get the topology's delays; or ""."""
-    if not is_shaped(shape) or shape.shaping == "relay":
+    if not is_shaped(shape) or shaping_of(shape) == "relay":
         return ""
     if shape.hosts and shape.shaping != "transport":
         return ""  # the hosts have no image yet; `bench.runs.hosts` probes them

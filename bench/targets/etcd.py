@@ -120,7 +120,7 @@ class EtcdTarget(Target):
                 topology=shape.topology,
                 base_port=0,
                 driver=shape.driver,
-                shaping=shape.shaping,
+                shaping=clusters.shaping_of(shape),
                 congestion_control=shape.congestion_control,
                 image=shape.image,
                 etcd_image=self._image(),

@@ -26,7 +26,7 @@ class MemberNetwork:
     The methods that `deploy.Cluster` also has mean the same here. All raise `ClusterError`.
     """
 
-    def __init__(self, directory: Path, shape: ClusterShape) -> None:
+    def __init__(self, directory: Path, shape: ClusterShape, method: shaping.Shaping) -> None:
         self._directory = directory
         self._driver = NamespaceDriver()
         self._claim: Claim | None = None
@@ -35,7 +35,7 @@ class MemberNetwork:
             driver="namespace",
             protocol="",
             topology=shape.topology,
-            shaping=shape.shaping,
+            shaping=method,
             congestion_control=shape.congestion_control,
             last_replica=shape.replicas,
         )

@@ -32,7 +32,7 @@ from deploy.configuration.layout import ReplicaLayout
 from deploy.drivers.base import HOST
 from deploy.local_cluster.directory import absolute_name
 
-FAULTS: Final = ("kill", "crash", "stop", "pause", "heal")
+FAULTS: Final = ("kill", "crash", "stop", "pause", "power-off", "heal")
 
 START_TIMEOUT_S: Final = 120.0
 STOP_TIMEOUT_S: Final = 10.0
@@ -169,7 +169,7 @@ class PluginTarget(Target):
         self._directory = folder.absolute()
         if self.shape.driver == "namespace":
             try:
-                self._member_network = MemberNetwork(self._directory, self.shape)
+                self._member_network = MemberNetwork(self._directory, self.shape, clusters.shaping_of(self.shape))
                 self._member_network.create()
             except ClusterError as error:
                 raise TargetError(str(error)) from None

@@ -12,7 +12,7 @@ from typing import Final
 
 from bench.results import Deployment
 from bench.suites.config import ClusterShape, SuiteError, TargetEntry
-from bench.suites.faults import RECONFIGURATIONS, FaultError, parse_faults
+from bench.suites.faults import CRASHES, RECONFIGURATIONS, FaultError, parse_faults
 from bench.targets import clusters
 from bench.targets.base import Digests, Target, TargetError
 from bench.verdicts.agreement import (
@@ -148,7 +148,7 @@ class SynodTarget(Target):
             return "null has one replica and no network between replicas"
         if faults and name == "null":
             return "null has one replica and tolerates no faults"
-        if not capabilities.crash_recovery and any(fault.get("kind") in {"crash", "kill"} for fault in faults):
+        if not capabilities.crash_recovery and any(fault.get("kind") in CRASHES for fault in faults):
             return f"{name} does not recover from a crash"
         hangs = not self.simulated and any(fault.get("kind") == "hung-disk" for fault in faults)
         if hangs and self.shape.durability != "sync":
@@ -210,7 +210,7 @@ class SynodTarget(Target):
             base_port=0,
             node=node,
             driver=driver,
-            shaping=shape.shaping if driver == shape.runtime else "auto",
+            shaping=clusters.shaping_of(shape) if driver == shape.runtime else "auto",
             congestion_control=shape.congestion_control if driver == shape.runtime else "",
             image=shape.image,
             hosts=shape.hosts if driver == "hosts" else "",

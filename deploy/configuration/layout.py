@@ -133,6 +133,11 @@ class ClusterLayout(msgspec.Struct, kw_only=True):
         return self.shaped_by in {"netem", "relay"}
 
     @property
+    def address_outlives_process(self) -> bool:
+        """True if a dead replica's address refuses connections. A container with its own network takes that along."""
+        return self.driver != "docker" or self.relayed
+
+    @property
     def replica_image(self) -> str:
         """The image of the replicas' containers."""
         return self.etcd_image if self.system == "etcd" else self.image

@@ -6,12 +6,14 @@ directory from the installed packages and their metadata.
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import subprocess
 import tempfile
 import tomllib
 from collections.abc import Iterator
+from hashlib import sha256
 from importlib import metadata
 from pathlib import Path
 from typing import Any, Final
@@ -35,6 +37,9 @@ IGNORED: Final = ("__pycache__", "wheels", "*.backup", "*.tar", "certs", ".env")
 INSTALLED: Final = Path(__file__).parents[2]
 """The directory with the running packages: a checkout, or site-packages."""
 
+SOURCES_LABEL: Final = "synod.sources"
+"""The image's label that holds `sources_digest`."""
+
 COLOUR: Final = re.compile(r"\x1b\[[0-9;]*m")
 """Docker colours the standard error of build steps, even in a pipe."""
 
@@ -52,6 +57,28 @@ def _is_checkout(directory: Path) -> bool:
     return name == "synod" and (directory / "deploy" / "Dockerfile").is_file()
 
 
+def sources_digest(checkout: Path | None, extra_names: str = EXTRAS) -> str:
+    """Return a digest of all that decides an image's behaviour: its code, its requirements and the Dockerfile."""
+    root = checkout or INSTALLED
+    files = [root / "pyproject.toml", root / "constraints.txt"]
+    files += [file for name in PACKAGES for file in (root / name).rglob("*") if file.suffix != ".md"]
+    digest = sha256(extra_names.encode())
+    for file in sorted(files):
+        relative = file.relative_to(root)
+        if (
+            file.is_file()
+            and os.access(file, os.R_OK)
+            and not shutil.ignore_patterns(*IGNORED)(root, list(relative.parts))
+        ):
+            digest.update(bytes(relative) + sha256(file.read_bytes()).digest())
+    return digest.hexdigest()
+
+
+def is_current(image: str, checkout: Path | None) -> bool:
+    """Return True if the image exists, and `build_image` made it from today's sources. Raises `DriverError`."""
+    return bool(docker("images", "--quiet", f"--filter=label={SOURCES_LABEL}={sources_digest(checkout)}", image))
+
+
 def build_image(
     image: str, base: str, checkout: Path | None, wheels: Path | None = None, *, extra_names: str = EXTRAS
 ) -> Iterator[str]:
@@ -67,8 +94,9 @@ def build_image(
     if unknown := [name for name in extra_names.split(",") if name and name not in extras.requirements()]:
         raise DriverError(f"the image was not built: Synod has no extra {unknown[0]!r}")
     docker("version", "--format", "{{.Server.Version}}")
+    digest = sources_digest(checkout, extra_names)
     if checkout and not wheels:
-        yield from _run_build(image, base, checkout, extra_names)
+        yield from _run_build(image, base, checkout, extra_names, digest)
         return
     with tempfile.TemporaryDirectory(prefix="synod-image-") as temporary:
         context = Path(temporary)
@@ -81,7 +109,7 @@ def build_image(
                 shutil.copytree(wheels, context / "deploy" / "wheels")
         except OSError as error:
             raise DriverError(f"the image was not built: its sources cannot be copied: {error}") from None
-        yield from _run_build(image, base, context, extra_names)
+        yield from _run_build(image, base, context, extra_names, digest)
 
 
 def reassemble_source(target: Path) -> None:
@@ -129,8 +157,9 @@ def _copy(source: Path, target: Path, names: tuple[str, ...]) -> None:
             shutil.copy(source / name, target / name)
 
 
-def _run_build(image: str, base: str, context: Path, extra_names: str) -> Iterator[str]:
+def _run_build(image: str, base: str, context: Path, extra_names: str, digest: str) -> Iterator[str]:
     command = ["docker", "build", "--force-rm", "--file", str(context / "deploy" / "Dockerfile"), "--tag", image]
+    command += ["--label", f"{SOURCES_LABEL}={digest}"]
     if base:
         command += ["--build-arg", f"BASE={base}"]
     if extra_names != EXTRAS:

@@ -88,8 +88,7 @@ class DockerDriver(Driver):
                 "tls: the container's user cannot read the keys in the cluster's directory: mount certificates and "
                 "configure `security` in a Compose file of your own, or use another driver"
             )
-        docker("version", "--format", "{{.Server.Version}}")
-        _compose_program()
+        require_engine()
         if not _has_image(layout.image):
             raise DriverError(
                 f"image {layout.image} is missing: `synod cluster image` builds it, --image names another"
@@ -253,6 +252,12 @@ class DockerDriver(Driver):
     def _assert_alive(self, folder: Path, replica: ReplicaLayout) -> None:
         if not self.alive(folder, replica):
             raise DriverError(f"replica {replica.replica} is not running")
+
+
+def require_engine() -> None:
+    """Raise `DriverError` unless the Docker engine answers and Compose is installed."""
+    docker("version", "--format", "{{.Server.Version}}")
+    _compose_program()
 
 
 def container_command(layout: ClusterLayout, replica: ReplicaLayout) -> list[str]:

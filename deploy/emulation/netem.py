@@ -61,6 +61,9 @@ RATE_TOLERANCE: Final = 0.01
 RULE_PRIORITY: Final = 100
 """Identifies the routing rules of a partition."""
 
+_UNUSED_ADDRESS: Final = "192.0.2.0/32"
+"""Reserved for documentation (RFC 5737)."""
+
 _MARK: Final = "--filters--"
 _MISSING: Final = ("qdisc kind is unknown", "qdisc not found", "No such file or directory", "is unknown")
 
@@ -102,6 +105,10 @@ def shape_script(device: str, peers: Mapping[str, OneWayLink]) -> str:
     """Return a script that replaces all shaping of ``device``. Packets in flight are lost."""
     lines = [
         "set -e",
+        # netem draws its loss, and counts its limit, for each buffer that it gets. With segmentation offload, one
+        # buffer holds up to 64 KB of packets. An open connection notices the setting only after a change of the routes.
+        f"ip link set dev {device} gso_max_segs 1",
+        f"ip route replace blackhole {_UNUSED_ADDRESS} && ip route del blackhole {_UNUSED_ADDRESS}",
         f"tc qdisc del dev {device} root 2>/dev/null || true",
         f"tc qdisc add dev {device} root handle 1: htb default 1",
         f"tc class add dev {device} parent 1: classid 1:1 htb rate {OPEN_BYTES_S}bps quantum 60000",

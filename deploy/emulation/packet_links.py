@@ -9,6 +9,7 @@ from __future__ import annotations
 import heapq
 import math
 import socket
+from collections import Counter
 from collections.abc import Mapping
 from itertools import count, permutations
 from typing import Final
@@ -71,6 +72,8 @@ class RelayCounters(msgspec.Struct, kw_only=True):
     """Delivered packets that the relay itself held up, by more than `LAG_TOLERANCE`."""
     unread: int = 0
     """Packets that the kernel dropped because the relay did not read them in time."""
+    late_by_ms: dict[int, int] = {}
+    """The late packets, by the time that the relay added. It is rounded up to a power of two."""
 
     def describe_lag(self, since: RelayCounters | None = None) -> str:
         """Return a warning if the relay fell behind after the counters ``since`` were read; otherwise ""."""
@@ -80,8 +83,17 @@ class RelayCounters(msgspec.Struct, kw_only=True):
             return ""
         return (
             f"the packet relay fell behind, so the links were worse than declared: {late} of {delivered} packets were "
-            f"late, and {unread} more were dropped; lower the load, or free a core"
+            f"late{self._describe_delays(since)}, and {unread} more were dropped; lower the load, or free a core"
         )
+
+    def _describe_delays(self, since: RelayCounters) -> str:
+        counts = Counter(self.late_by_ms) - Counter(since.late_by_ms)
+        passed = 0
+        for bound_ms in sorted(counts):
+            passed += counts[bound_ms]
+            if 2 * passed >= counts.total():
+                return f" (half of them by at most {bound_ms} ms, and all by at most {max(counts)} ms)"
+        return ""
 
 
 class _Link(msgspec.Struct):
@@ -149,6 +161,8 @@ class PacketLinks:
         arrival, _, unread_s, link, packet = heapq.heappop(self._in_flight)
         link.queued -= 1
         self.counters.delivered += 1
-        if unread_s + now - arrival > link.lag_max_s:
+        if (lag_s := unread_s + now - arrival) > link.lag_max_s:
             self.counters.late += 1
+            bound_ms = 2 ** math.ceil(math.log2(1000 * lag_s))
+            self.counters.late_by_ms[bound_ms] = self.counters.late_by_ms.get(bound_ms, 0) + 1
         return packet

@@ -13,7 +13,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from bench.load.closed_loop import PAUSE_AFTER_FAILURE_S
-from bench.load.measurements import LatencyCollector, Measurements, Window
+from bench.load.measurements import BACKLOG_S, LatencyCollector, Measurements, Window
 from bench.load.metadata.aliases import AliasRecorder
 from bench.load.metadata.calls import UserState
 from bench.load.metadata.catalog import VERSIONS, Site, model_names, read_catalog, write_catalog
@@ -73,6 +73,7 @@ class MetadataDriver:
             if intended >= window.end:
                 break
             collector.offer(intended)
+            collector.abandon(intended, time.monotonic())
         return collector.finish()
 
     def console_cpu_s(self) -> float:
@@ -100,11 +101,14 @@ class MetadataDriver:
                 # A run follows the last one at once, or another user would take the connection that it left idle.
                 pause_s = 0.0 if call == "start_run" else random.uniform(0, 2 * self._workload.tracking.pause_s)
                 due = max(window.start, time.monotonic()) + pause_s
+            elif time.monotonic() > window.end + BACKLOG_S:
+                return
             else:
                 with self._lock:
                     collector.offer(due := next(arrivals))
             now = time.monotonic()
-            if max(due, now) >= window.end or self.stop.wait(max(0.0, due - now)):
+            is_measured = arrivals is not None and due < window.measured_to  # it is made however late
+            if (max(due, now) >= window.end and not is_measured) or self.stop.wait(max(0.0, due - now)):
                 return
             started = time.monotonic()
             try:
