@@ -45,13 +45,12 @@ RUN if ls /wheels/*.whl >/dev/null 2>&1; then export PIP_NO_INDEX=1 PIP_FIND_LIN
     && mv /opt/synod /dependencies
 
 FROM dependencies AS package
-WORKDIR /source
 # .dockerignore selects the sources.
-COPY . .
+COPY . /source
 # A user's protocol is copied or mounted to /opt/protocol. An image that can run neither a console nor a load generator
 # keeps no bytecode for the packages that a replica does not import. The files of a checkout may be private to its owner,
 # so the modes are set here.
-RUN rm -rf deploy/wheels \
+RUN cd /source && rm -rf deploy/wheels \
     && python3 -m venv --without-pip /opt/synod \
     && PYTHONPATH=/backend python3 -m pip --python /opt/synod/bin/python install --no-build-isolation --no-deps . \
     && if ! grep -qE '^(starlette|numpy)' /requirements/run; then \
@@ -78,7 +77,6 @@ RUN groupadd --system --gid 10001 synod \
     && for name in replica-1 replica-2 replica-3 console backup; do \
         install -d -o synod -g synod -m 0750 /servers/$name; \
     done
-COPY --from=dependencies /dependencies /opt/synod
 ENV PATH=/opt/synod/bin:$PATH PYTHONUNBUFFERED=1 HOME=/data
 USER synod
 WORKDIR /data
@@ -90,4 +88,6 @@ HEALTHCHECK --interval=10s --timeout=30s --start-period=120s --retries=3 \
     CMD ["python3", "-I", "-S", "/opt/synod/health.py"]
 ENTRYPOINT ["synod"]
 CMD ["serve", "--config", "/etc/synod/config.toml"]
+# Last, because some storage drivers compare all files at each step.
+COPY --from=dependencies /dependencies /opt/synod
 COPY --from=package /opt/synod /opt/synod

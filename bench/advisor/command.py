@@ -42,7 +42,7 @@ from replica.text.output import printable
 from .candidates import Candidate
 from .deployment import procedures
 from .live import inspect_cluster
-from .measurement import build_suite, summarize_runs
+from .measurement import build_suite, steady_runs, summarize_runs
 from .network import Network, network_of_cluster, network_of_hosts
 from .prediction import predict_worst_failure
 from .question import Question, Request
@@ -228,7 +228,9 @@ def _measure(
             sys.exit(INTERRUPTED)
     runs = read_results(settings.directory).runs
     entries = [
-        msgspec.structs.replace(entry, measurement=summarize_runs(scenario, entry.candidate, runs))
+        msgspec.structs.replace(
+            entry, measurement=summarize_runs(scenario, entry.candidate, runs), runs=steady_runs(entry.candidate, runs)
+        )
         if entry in chosen
         else entry
         for entry in ranking.entries

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 import msgspec
 
+from bench.report.views import PointView
 from bench.results import RunResult, weighted_latencies
 from bench.suites.config import Suite, parse_suite
 
@@ -99,12 +100,18 @@ def build_suite(
     )
 
 
+def steady_runs(candidate: Candidate, all_runs: Sequence[RunResult]) -> PointView:
+    """Return a candidate's runs with all regions up."""
+    runs = [run for run in all_runs if (run.deployment.label, run.experiment) == (candidate.label, STEADY)]
+    return PointView(label=candidate.label, value="", runs=runs)
+
+
 def summarize_runs(scenario: Scenario, candidate: Candidate, all_runs: Sequence[RunResult]) -> Measurement:
     """Return a candidate's measurement. Any run that failed or was not verified disqualifies it."""
     runs = [run for run in all_runs if run.deployment.label == candidate.label]
     if problem := next(filter(None, map(_problem, runs)), ""):
         return Measurement(problem=problem)
-    steady = [run for run in runs if run.experiment == STEADY]
+    steady = steady_runs(candidate, runs).runs
     region = critical_region(candidate)
     loss = next((_loss(scenario, region, run) for run in runs if run.experiment != STEADY), None)
     if not steady or (scenario.survive_regions and loss is None):
@@ -131,7 +138,7 @@ def _problem(run: RunResult) -> str:
         return f"a run failed: {run.failure.reason}"
     if not run.verdict.good:
         return f"a run {'violated consistency' if run.verdict.bad else 'could not be checked'}: {run.verdict.said}"
-    if run.experiment == STEADY and (failed := run.summary.failed + run.summary.unknown):
+    if run.experiment == STEADY and (failed := run.summary.unsuccessful):
         return f"{failed} calls failed with all regions up"
     return next((f"a fault could not be injected: {fault.error}" for fault in run.faults if fault.error), "")
 
@@ -155,6 +162,6 @@ def _loss(scenario: Scenario, region: str, run: RunResult) -> RegionLoss:
         region=region,
         pause_ms=max((fault.pause_ms for fault in run.faults if fault.pause_ms is not None), default=None),
         slowest_ms=run.summary.max_ms,
-        failed_calls=run.summary.failed + run.summary.unknown,
+        failed_calls=run.summary.unsuccessful,
         mean_ms=sum(parts_ms) if len(parts_ms) == len(scenario.clients) else None,
     )

@@ -11,7 +11,8 @@ import msgspec
 
 from bench.model import ModelError
 from bench.model.request_latency import MODELLED
-from bench.results.estimates import ratio_of_means
+from bench.report.significance import MEAN_LATENCY, TIE_SHARE, find_doubt, mean_of
+from bench.report.views import PointView
 
 from .candidates import Candidate
 from .deployment import is_running
@@ -19,9 +20,8 @@ from .live import LiveCluster
 from .measurement import Measurement
 from .prediction import CallLatencies
 
-TIE_SHARE: Final = 0.05
 TIE_MS: Final = 1.0
-"""Latencies that differ by less than `TIE_SHARE`, or by less than this, are always tied."""
+"""Predictions that differ by less than this are tied. Measurements follow `bench.report.significance` alone."""
 
 DEFAULT_PROTOCOL: Final = "multipaxos"
 
@@ -45,6 +45,8 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
     measurement: Measurement = Measurement()
     rough: bool = False
     """True if the prediction may be far off; see `is_rough`."""
+    runs: PointView | None = None
+    """Its runs with all regions up, if it ran."""
 
     @property
     def latencies(self) -> CallLatencies:
@@ -93,7 +95,8 @@ def rank(entries: Iterable[Entry], gain: MinimumGain, cluster: LiveCluster | Non
     comparable = [entry for entry in comparable if not (rough and entry.rough)]
     baseline = next((entry for entry in comparable if not entry.candidate.concessions), None)
     eligible = [entry for entry in comparable if baseline is None or _is_worth_it(entry, baseline, gain)]
-    tied = [entry for entry in eligible if is_close(entry, eligible[0]) or _is_noise(entry, eligible[0])]
+    is_tied = _is_noise if measured else is_close
+    tied = [entry for entry in eligible if is_tied(entry, eligible[0])]
     recommended = _break_tie(tied, cluster)
     faster = takewhile(lambda entry: entry is not eligible[0], comparable)
     alternatives = {entry.candidate.protocol: entry for entry in reversed(list(faster))}
@@ -146,15 +149,14 @@ def is_close(entry: Entry, best: Entry) -> bool:
 
 
 def _is_noise(slower: Entry, faster: Entry) -> bool:
-    """Return True if both ran, and their repetitions do not show that one is slower.
-
-    As in a headline (`bench.report.significance`), runs that lack a call show nothing: they measured another mix.
-    """
+    """Return True if both ran, and the benchmark's report would not say that ``faster`` leads."""
+    if slower.runs is None or faster.runs is None:
+        return False
+    # The advisor weights the kinds of a key-value workload by their shares too, so it needs samples of each.
     if slower.measurement.unsampled or faster.measurement.unsampled:
         return True
-    own, others = slower.measurement.repetitions_ms, faster.measurement.repetitions_ms
-    slowdown = ratio_of_means([(own[repetition], others[repetition]) for repetition in own.keys() & others.keys()])
-    return slowdown is not None and (slowdown.low is None or slowdown.low <= 1)
+    is_slower = mean_of(slower.runs, MEAN_LATENCY) > mean_of(faster.runs, MEAN_LATENCY)
+    return not is_slower or find_doubt(slower.runs, faster.runs, MEAN_LATENCY) is not None
 
 
 def _break_tie(tied: Sequence[Entry], cluster: LiveCluster | None) -> Entry:

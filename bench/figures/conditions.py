@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import platform
 import re
 import subprocess
@@ -17,14 +16,10 @@ import psutil
 from bench.load.etcd_client import unavailable_reason
 from bench.micro.micro_metadata.databases import PostgreSQLUnavailable, postgresql_programs
 from bench.results import this_machine
-from bench.runs.source_digests import synod_modules
-from deploy.drivers.docker import DEFAULT_IMAGE
 
 BUSY_CORES: Final = 0.25
 QUIET_TIMEOUT_S: Final = 20
 """Time for the kernel to write back what the previous measurement left."""
-
-_PRINT_MODULES: Final = "import json, bench.runs.source_digests as digests; print(json.dumps(digests.synod_modules()))"
 
 
 class FiguresError(Exception):
@@ -85,20 +80,6 @@ def describe_platform() -> str:
     )
 
 
-def _require_current_image() -> None:
-    """Refuse an image with other code than this checkout's: its figures would be published under the wrong commit."""
-    advice = "build it with `synod cluster image`"
-    try:
-        in_image = _output(
-            *("docker", "run", "--rm", "--pull=never", "--network=none", "--entrypoint=python3", DEFAULT_IMAGE),
-            *("-c", _PRINT_MODULES),
-        )
-    except FiguresError as error:
-        raise FiguresError(f"the image {DEFAULT_IMAGE} cannot be run; {advice}: {error}") from None
-    if json.loads(in_image) != synod_modules():
-        raise FiguresError(f"the image {DEFAULT_IMAGE} has other code than this checkout; {advice}")
-
-
 def program_version(name: str, mlflow: str) -> str:
     """Return the version of a program that a measurement needs. ``mlflow`` is MLflow's interpreter."""
     if name == "MLflow":
@@ -116,7 +97,6 @@ def program_version(name: str, mlflow: str) -> str:
         text = _output("go", "version")
     elif name == "Docker":
         text = _output("docker", "version", "--format", "{{.Server.Version}}")
-        _require_current_image()
     else:
         text = _output(name, "--version")
     return next(iter(re.findall(r"\d+(?:\.\d+)+", text)), text)

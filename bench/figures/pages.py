@@ -28,6 +28,7 @@ TABLES: Final[dict[str, Callable[..., str]]] = {
     "run-table": micro_tables.run_table,
     "traces": micro_tables.traces,
     "sql": micro_tables.sql,
+    "variants": suite_tables.variants,
     "containers": suite_tables.containers,
     "regions": suite_tables.regions,
     "advice": suite_tables.advice,
@@ -50,6 +51,7 @@ TABLES: Final[dict[str, Callable[..., str]]] = {
 SOURCES: Final = {
     "regions": ("calibration", "regions"),
     "advice": ("team-wan3", "serving-wan3", "team-offices"),
+    "answers": ("variants",),
     "headline": ("organisation",),
     "failover": ("faults",),
     "summary": ("etcd", "own-client", "keys"),
@@ -87,7 +89,12 @@ def render(
             problems.append(f"{name} has an incomplete result: {error!r}")
             return None
 
-    others: dict[str, Callable[..., str]] = {"headline": _headline, "failover": _failover, "summary": _summary}
+    others: dict[str, Callable[..., str]] = {
+        "headline": _headline,
+        "failover": _failover,
+        "summary": _summary,
+        "answers": suite_tables.variants_summary,
+    }
     for name, build in (TABLES | others).items():
         sources = SOURCES.get(name, (name,))
         if only and not any(source in only for source in sources):

@@ -49,6 +49,7 @@ def _advice(workload: str, topology: str, *protocols: str, users: int = 3, secon
 
 
 PLAN: Final = (
+    Measurement("variants", 1200, "synod bench suite variants --into DIR", _SHORT, ("Docker",)),
     Measurement(
         "organisation",
         480,

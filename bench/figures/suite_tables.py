@@ -10,8 +10,11 @@ from bench.figures.markdown import control_text, numbers, table, verdict
 from bench.figures.saved import Saved
 from bench.model.calibration_files import CALIBRATION, load, reliability_warnings
 from bench.report.convergence import convergence_rows
-from bench.report.formatting import mean_text, ratio_text, share_text
+from bench.report.formatting import duration_text, mean_text, ratio_text, share_text
+from bench.report.impacts import impact_rows
 from bench.report.predictions import Model
+from bench.report.significance import LONGEST_WAIT, MEAN_LATENCY, THROUGHPUT, find_doubt, mean_of
+from bench.report.standings import rank_points
 from bench.report.views import ExperimentView, PointView, paired_ratio
 from bench.results import Scalar
 
@@ -44,17 +47,40 @@ def etcd_control(points: dict[str, PointView]) -> str:
 
 
 def compare_with_etcd(points: dict[str, PointView]) -> str:
-    """Say whether Synod is faster or slower than etcd: by more than a second etcd cluster differs from the first."""
-    ratio, control = (
-        paired_ratio(points[name], points["etcd"], lambda run: run.summary.throughput) if name in points else None
-        for name in ("synod", "control")
+    """Say whether Synod is faster or slower than etcd. A lead must hold against the second etcd cluster too."""
+    synod, rivals = points["synod"], [points[name] for name in ("etcd", "control") if name in points]
+    is_faster = {mean_of(synod, THROUGHPUT) > mean_of(rival, THROUGHPUT) for rival in rivals}
+    if len(is_faster) > 1 or any(find_doubt(synod, rival, THROUGHPUT) for rival in rivals):
+        return "within the noise"
+    return "faster" if is_faster.pop() else "slower"
+
+
+def variants_summary(saved: Saved) -> str:
+    """Tabulate the answers of ``make bench``. A figure is bold if it leads, or cannot be told from the best."""
+    views = {view.name: view for view in saved.experiments}
+    columns = []
+    for name, metric in (("training", MEAN_LATENCY), ("serving", MEAN_LATENCY), ("region-loss", LONGEST_WAIT)):
+        leaders = {entry.point.label for entry in rank_points(views[name].points, metric).leaders}
+        cells = {point.label: duration_text(mean_of(point, metric)) for point in views[name].points}
+        columns.append({label: f"**{cell}**" if label in leaders else cell for label, cell in cells.items()})
+    rows = []
+    for label in views["training"].labels:
+        marks = {point.mark for view in views.values() for point in view.of(label)} - {"checked"}
+        rows.append((f"`{label}`", *(column[label] for column in columns), ", ".join(sorted(marks)) or "consistent"))
+    return table(
+        ("protocol", "a training's call", "a model server's call", "wait when a region is lost", "verdict"), rows
     )
-    noise = [1.0] if control is None else [1.0, control.low or 1.0, control.high or 1.0]
-    if ratio is not None and ratio.low is not None and ratio.low > max(noise):
-        return "faster"
-    if ratio is not None and ratio.high is not None and ratio.high < min(noise):
-        return "slower"
-    return "within the noise"
+
+
+def variants(saved: Saved) -> str:
+    """Tabulate the figures of ``make bench`` by region."""
+    names, rows = saved.experiments[0].region_names, []
+    for view in saved.experiments:
+        for point in view.points:
+            waits = {row.region: numbers(row.longest_wait_ms) for row in impact_rows(point)}
+            cells = [waits.get(name) or mean_text(point.latency(region=name).mean) for name in names]
+            rows.append((f"{view.name}: {'longest wait' if waits else 'mean'}", point.label, *cells, verdict(point)))
+    return f"{table(('ms', 'protocol', *map(str.title, names), 'verdict'), rows)}\n\n{_shaping(saved.experiments[0])}"
 
 
 def like_for_like(saved: Saved) -> str:

@@ -16,6 +16,7 @@ from typing import Final
 import msgspec
 
 from bench.report.headlines import metric_of
+from bench.report.method_changes import describe_method_changes
 from bench.report.significance import MEAN_LATENCY, THROUGHPUT, Metric, find_doubt, mean_of
 from bench.report.standings import find_disqualification
 from bench.report.views import (
@@ -31,7 +32,7 @@ from bench.results import Estimate, Network, ResultSet, RunResult, Scalar
 from bench.results.estimates import unpaired_ratio
 from bench.results.inputs import declared_round_trips
 from bench.suites.config import Load
-from bench.workloads.config import WRITING, workload_fields
+from bench.workloads.config import workload_fields
 
 _METRICS: Final[dict[str, Callable[[RunResult], float]]] = {
     "throughput": lambda run: run.summary.throughput,
@@ -154,8 +155,16 @@ def _load_differences(one: RunResult, other: RunResult) -> list[str]:
     ]
     injected, other_injected = ([fault.kind for fault in run.faults if not fault.error] for run in (one, other))
     if injected != other_injected or _digests_differ(one, other, "faults"):
-        result.append("the faults differ")
+        result.append("the faults differ" + _fault_kinds_text(injected, other_injected))
+    elif any({a.address, b.address} == {"refused", "silent"} for a, b in zip(one.faults, other.faults, strict=False)):
+        result.append("the faults differ: the address refused connections in one, and fell silent in the other")
     return result
+
+
+def _fault_kinds_text(kinds: Sequence[str], others: Sequence[str]) -> str:
+    if {*kinds} ^ {*others} == {"kill", "power-off"}:  # the demo and the advisor of 0.8.0 killed a region
+        return ": a killed process refuses connections, and a lost machine is silent"
+    return ""
 
 
 def _differing_fields(one: dict[str, object], other: dict[str, object]) -> str:
@@ -224,15 +233,10 @@ def _compare_points(view: ExperimentView, first: PointView, second: PointView, *
     )
 
 
-def _read_routing_differs(one: RunResult, other: RunResult) -> bool:
-    """Return True if the ratios include a change in the simulator's clients, which says nothing about a protocol."""
-    has_reads = any(entry.kind == "update" or entry.kind not in WRITING for entry in one.latencies)
-    return has_reads and {one.deployment.reads_rerouted, other.deployment.reads_rerouted} == {None, True}
-
-
 def _describe_outcome(first: PointView, second: PointView, metric: Metric, *, paired: bool) -> str:
-    if _read_routing_differs(first.usable[0], second.usable[0]):
-        return "not ranked (the simulated clients of 0.7.0 and earlier routed reads differently)"
+    pairs = zip(first.usable, second.usable, strict=False)
+    if changes := dict.fromkeys(change for pair in pairs for change in describe_method_changes(*pair)):
+        return f"not ranked ({'; '.join(changes)})"
     sides = {"first": first, "second": second}
     for side, point in sides.items():
         if reason := find_disqualification(point, metric):

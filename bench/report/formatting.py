@@ -124,6 +124,9 @@ def verdict_short(point: PointView) -> str:
     return verdict_text(point)
 
 
+_ADDRESS_NOTES = {"": "", "refused": "; the address refused connections", "silent": "; the address fell silent"}
+
+
 def fault_lines(run: RunResult) -> list[str]:
     """Describe each fault of a run with its pause, or why it failed, and the clients' failovers and errors."""
     lines = []
@@ -133,6 +136,7 @@ def fault_lines(run: RunResult) -> list[str]:
             lines.append(f"{what} failed: {fault.error}")
         elif fault.pause_ms is not None:
             lines.append(f"{what}: the longest pause was {fault.pause_ms:,.0f} ms{_pause_note(run, fault.pause_ms)}")
+            lines[-1] += _ADDRESS_NOTES[fault.address]
         elif fault.kind in RECONFIGURATIONS:
             lines.append(f"{what} did not fall within the measurement interval, so its pause is unknown")
         if fault.is_late:

@@ -47,6 +47,17 @@ def report_title(manifest: Manifest, views: Sequence[ExperimentView]) -> str:
     return f"{' vs '.join(labels)}{', simulated' if is_virtual else ''}: {subject}"
 
 
+def report_subtitle(manifest: Manifest, views: Sequence[ExperimentView]) -> str:
+    """Return the suite's summary if all of the suite ran. Otherwise name the experiments that did."""
+    ran = {view.name: view.title for view in views if any(point.usable for point in view.points)}
+    declared = {experiment.get("name") for experiment in manifest.suite.get("experiments", ())}
+    # Up to 0.8.0, a suite kept its summary although --only had removed experiments.
+    is_whole = declared <= ran.keys() and not any(word.startswith("--only") for word in manifest.command)
+    if manifest.summary and is_whole:
+        return manifest.summary
+    return " · ".join(ran.values()) if len(views) > 1 else ""  # a single one is in the title
+
+
 def describe_noise(views: Sequence[ExperimentView]) -> str:
     """Return a warning if other programs competed with the runs, which can reverse a ranking; otherwise ""."""
     runs = [run for view in views for run in view.runs if run.usable]

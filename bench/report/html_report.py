@@ -15,7 +15,14 @@ import msgspec
 from bench.report.bottlenecks import explain
 from bench.report.convergence import convergence_rows
 from bench.report.formatting import fault_lines, verdict_text
-from bench.report.headlines import describe_caveats, describe_noise, describe_symbols, headline, report_title
+from bench.report.headlines import (
+    describe_caveats,
+    describe_noise,
+    describe_symbols,
+    headline,
+    report_subtitle,
+    report_title,
+)
 from bench.report.impacts import impact_rows, is_closed_loop
 from bench.report.latency_tables import call_rows, column_titles, region_rows
 from bench.report.main_plot import select_main_plot
@@ -62,6 +69,7 @@ def write_report(folder: ResultSet, predictor: Predictor | None = None) -> Path:
             disagreements=None if predictor is None else model_errors([(name, named, predictor)]),
             manifest=folder.manifest,
             title=report_title(folder.manifest, views),
+            subtitle=report_subtitle(folder.manifest, views),
             main_plot=main_plot and _plot(main_plot.kind, main_plot, target),
             noise=describe_noise(views),
             symbols=describe_symbols(views),
@@ -99,6 +107,7 @@ def _section(
         "plots": [_plot(f"{file_name(view.name)}-{each.kind}", each, target) for each in select_plots(view, palette)],
         "bottlenecks": explain(view, cores),
         "networks": _networks(view),
+        "relay_lags": [run for run in view.runs if run.network and run.network.relay_lag],
         "failures": [run for run in view.runs if run.failure is not None],
         "log_lines": LOG_LINES_SHOWN,
         "parameters": _parameters(view),
@@ -171,7 +180,7 @@ def _networks(view: ExperimentView) -> list[Network]:
         network = run.network
         if network is not None and (network.topology or network.problems):
             kept = result.setdefault((network.topology, network.method), network)
-            if kept.as_declared and (network.relay_lag or not network.as_declared):
+            if kept.as_declared and not network.as_declared:
                 result[network.topology, network.method] = network
     return list(result.values())
 

@@ -75,7 +75,7 @@ def _missing_load(point: PointView) -> str:
         served = {entry.region for entry in run.latencies}
         if starved := [region for region in run.client_shares if region not in served]:
             return f"no operation completed in {', '.join(starved)}"
-    failed = sum(run.summary.failed + run.summary.unknown for run in point.usable)
+    failed = sum(run.summary.unsuccessful for run in point.usable)
     share = failed / (failed + sum(run.summary.operations for run in point.usable))
     return f"{percent_text(share)} of its operations failed" if share > FAILED_SHARE_MAX else ""
 

@@ -19,7 +19,10 @@ The columns are:
   empty where unknown, as after a fault that reset a process's counters.
 - The digests of the run's inputs: ``topology_digest``, ``workload_digest``, ``plugin_digest`` and so on.
 - Under faults, the `FaultImpact` of the row's region: ``fault_share``, ``fault_longest_wait_ms`` and
-  ``fault_disrupted_s``.
+  ``fault_disrupted_s``. ``fault_address`` says whether the address ``refused`` connections or fell ``silent``.
+- ``samples``: the latencies behind a row. In an open loop they are of the operations that were due, while
+  ``operations`` counts those that ended. ``unfinished`` counts the run's operations that never ended.
+- Conditions: ``shaping``, ``congestion_control``, the report's ``caveats``, and its ``notes`` on the run.
 """
 
 from __future__ import annotations
@@ -31,9 +34,11 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final, TypeAlias
 
+from bench.report.caveats import caveats_by_run, explanations
 from bench.results import ResultsError, ResultSet, RunResult, decode_histogram, merged_latencies, percentile_ms
 from bench.results.inputs import CODE_INPUTS, INPUTS
 from bench.results.weighting import Distribution, supports, weighted_latencies
+from bench.suites.faults import CRASHES
 from replica.extras import install_command
 from replica.text.spreadsheets import escape_formulas
 
@@ -43,24 +48,42 @@ PERCENTILES: Final = {"p50_ms": 50, "p90_ms": 90, "p95_ms": 95, "p99_ms": 99, "p
 
 METRICS: Final = ("operations", "throughput", "mean_ms", *PERCENTILES, "max_ms")
 
-_ENDS_A_PROCESS: Final = frozenset({"kill", "crash", "stop", "remove", "replace"})
+_ENDS_A_PROCESS: Final = CRASHES | {"stop", "remove", "replace"}
 
 
 def rows_of(directories: Iterable[ResultSet]) -> list[Row]:
     """Return the rows of all runs, with identical columns."""
-    runs = [(result_set, run) for result_set in directories for run in result_set.runs]
-    parameters = sorted({name for _, run in runs for name in run.point.parameters})
-    return [row for result_set, run in runs for row in _of_run(result_set, run, parameters)]
+    runs = list(_with_conditions(directories))
+    parameters = sorted({name for _, run, _ in runs for name in run.point.parameters})
+    return [
+        row | conditions | {"notes": "; ".join(explanations(run))}
+        for result_set, run, conditions in runs
+        for row in _of_run(result_set, run, parameters)
+    ]
+
+
+def _with_conditions(directories: Iterable[ResultSet]) -> Iterator[tuple[ResultSet, RunResult, Row]]:
+    """Yield each run with the columns that say how far its figures can be trusted."""
+    for result_set in directories:
+        caveats = caveats_by_run(result_set)
+        for run in result_set.runs:
+            conditions = {
+                "shaping": run.network.shaper if run.network else "",
+                "congestion_control": run.network.congestion_control if run.network else "",
+                "fault_address": "; ".join(fault.address for fault in run.faults if fault.address),
+                "caveats": "; ".join(caveats[run.id]),
+            }
+            yield result_set, run, conditions
 
 
 def series_rows(directories: Iterable[ResultSet]) -> list[Row]:
     """Return one row per run and time window, with columns for each client region. Raises `ResultsError` if none."""
-    runs = [(result_set, run) for result_set in directories for run in result_set.runs]
-    parameters = sorted({name for _, run in runs for name in run.point.parameters})
-    regions = sorted({region for _, run in runs for region in run.series.regions})
+    runs = list(_with_conditions(directories))
+    parameters = sorted({name for _, run, _ in runs for name in run.point.parameters})
+    regions = sorted({region for _, run, _ in runs for region in run.series.regions})
     rows = [
-        _configuration(result_set, run, parameters) | _window(run, index, regions)
-        for result_set, run in runs
+        _configuration(result_set, run, parameters) | _window(run, index, regions) | conditions
+        for result_set, run, conditions in runs
         for index in range(len(run.series.completed))
     ]
     if not rows:
@@ -152,7 +175,9 @@ def _of_run(result_set: ResultSet, run: RunResult, parameters: list[str]) -> Ite
         "checked": run.verdict.checked,
         **{
             f"run_{name}": value
-            for name, value in _metrics(run, merged_latencies(run), weighted_latencies(run)).items()
+            for name, value in _metrics(
+                run, run.summary.operations, merged_latencies(run), weighted_latencies(run)
+            ).items()
         },
         "failovers": run.summary.failovers,
         "leader_probes": run.summary.leader_probes,
@@ -167,18 +192,20 @@ def _of_run(result_set: ResultSet, run: RunResult, parameters: list[str]) -> Ite
     visible = [entry for entry in run.latencies if entry.origin == origin]
     for entry in visible:
         histogram = decode_histogram(entry.hdr)
+        samples = histogram.get_total_count()
         yield (
             head
             | {"region": entry.region, "kind": entry.kind}
-            | _metrics(run, histogram)
+            | _metrics(run, sum(entry.block_completions) if entry.block_completions else samples, histogram)
             | {"latency_from": origin}
             | totals
-            | {"supported_percentile": _supported_percentile(histogram.get_total_count())}
+            | {"supported_percentile": _supported_percentile(samples)}
             | _impact(run, entry.region)
+            | {"samples": samples, "unfinished": run.summary.unfinished}
         )
     if not visible:
         empty = {"region": "", "kind": ""} | dict.fromkeys(METRICS) | {"latency_from": ""}
-        yield head | empty | totals | _impact(run, "")
+        yield head | empty | totals | _impact(run, "") | {"samples": 0, "unfinished": run.summary.unfinished}
 
 
 def _impact(run: RunResult, region: str) -> Row:
@@ -190,18 +217,18 @@ def _supported_percentile(samples: float) -> float | None:
     return max((float(each) for each in PERCENTILES.values() if supports(samples, each)), default=None)
 
 
-def _metrics(run: RunResult, histogram: Any, weighted: Distribution | None = None) -> Row:
+def _metrics(run: RunResult, operations: int, histogram: Any, weighted: Distribution | None = None) -> Row:
     latencies = weighted or Distribution.of(histogram)
-    operations = histogram.get_total_count()
+    samples = histogram.get_total_count()
     seconds = run.measured_s[1] - run.measured_s[0]
     result: Row = {
         "operations": operations,
         "throughput": operations / seconds if seconds > 0 else None,
-        "mean_ms": latencies.mean_ms if operations else None,
+        "mean_ms": latencies.mean_ms if samples else None,
     }
     for name, percentile in PERCENTILES.items():
-        result[name] = percentile_ms(latencies.histogram, percentile) if operations else None
-    return result | {"max_ms": histogram.get_max_value() / 1e3 if operations else None}
+        result[name] = percentile_ms(latencies.histogram, percentile) if samples else None
+    return result | {"max_ms": histogram.get_max_value() / 1e3 if samples else None}
 
 
 def as_csv(rows: list[Row]) -> str:

@@ -309,6 +309,11 @@ class PointView(msgspec.Struct, kw_only=True):
         return self.deployment.simulated
 
     @property
+    def on_busy_machine(self) -> bool:
+        """True if other programs competed with any run."""
+        return any(run.cores_of_others >= BACKGROUND_CORES_MIN for run in self.usable)
+
+    @property
     def network_differs(self) -> bool:
         """True if the measured round trips deviated from the topology in any run."""
         return any(run.network is not None and not run.network.as_declared for run in self.usable)
@@ -328,6 +333,7 @@ class PointView(msgspec.Struct, kw_only=True):
         runs, client_bound = self.usable, self.harness_limited
         unmeasured = dict.fromkeys(name for run in runs for name in _unmeasured(run))
         failed = sum(run.summary.failed + run.summary.unknown for run in runs)
+        unfinished = sum(run.summary.unfinished or 0 for run in runs)
         ends = [run.verdict.until_s for run in runs if run.verdict.until_s is not None]
         others = max((run.cores_of_others for run in runs), default=0.0)
         networks = [run.network for run in runs if run.network is not None]
@@ -338,6 +344,8 @@ class PointView(msgspec.Struct, kw_only=True):
             f"no samples of {', '.join(unmeasured)}": unmeasured,
             "no steady state": self.drift,
             f"{failed} calls failed": failed,
+            f"{unfinished} operations never ended": unfinished,
+            "the swept load was not applied": any(map(_ignores_axis, runs)),
             "a fault failed": any(fault.error for run in runs for fault in run.faults),
             "fault behind schedule": any(fault.is_late for run in runs for fault in run.faults),
             "fault during warm-up": any(run.early_faults for run in runs),
@@ -352,12 +360,27 @@ class PointView(msgspec.Struct, kw_only=True):
             "loss of messages, not packets": any(network.message_loss for network in networks),
             "relay fell behind": any(network.relay_lag for network in networks),
             "RTT deviates from topology": self.network_differs,
-            f"background load {others:.1f} cores": others >= BACKGROUND_CORES_MIN,
+            f"background load {others:.1f} cores": self.on_busy_machine,
             "not durable": self.deployment.durability == "none",
             "stale reads": self.deployment.consistency == "stale",
             f"{len(self.runs) - len(runs)} of {len(self.runs)} runs failed": len(runs) < len(self.runs),
         }
         return [text for text, applies in caveats.items() if applies]
+
+
+def _ignores_axis(run: RunResult) -> bool:
+    """Return True if the sweep varied the setting of the other kind of loop, so that all points had the same load."""
+    if run.load.get("loop") == "open":
+        return run.point.axis == "load.in_flight" and not run.call_shares
+    return run.point.axis == "load.rate" and run.load.get("loop") == "closed"
+
+
+def _number_points(view: ExperimentView) -> None:
+    """Replace the values of the axis with 1, 2 and so on, so that no table or plot names a load that never ran."""
+    values = view.values
+    view.axis = view.axis_title = "point"
+    for point in view.points:
+        point.value = values.index(point.value) + 1
 
 
 def _has_unplaced_sequencer(run: RunResult) -> bool:
@@ -588,8 +611,10 @@ def experiments_of(folder: ResultSet, predictor: Predictor | None = None) -> lis
             )
         view.points.append(PointView(label=label, value=value, runs=sorted(runs, key=lambda run: run.repetition)))
     result = list(views.values())
-    if predictor is not None:
-        for view in result:
+    for view in result:
+        if all(map(_ignores_axis, view.runs)):
+            _number_points(view)
+        if predictor is not None:
             view.predictions = list(predictor(view))
     return result
 

@@ -250,6 +250,11 @@ class Summary(msgspec.Struct, kw_only=True):
     slowest_ended_ms: float | None = None
     """The highest latency among the operations that ended in the interval; None if it is ``max_ms``."""
 
+    @property
+    def unsuccessful(self) -> int:
+        """The operations that no latency covers: they failed, have an unknown outcome, or never ended."""
+        return self.failed + self.unknown + (self.unfinished or 0)
+
 
 class FaultEvent(msgspec.Struct, kw_only=True):
     """A fault that was injected: ``at_s`` and ``until_s`` in seconds from the start of the run."""
@@ -379,6 +384,8 @@ class Network(msgspec.Struct, kw_only=True):
     """A warning if the packet relay fell behind under the load."""
     message_loss: str = ""
     """A warning if the topology's loss dropped whole messages instead of packets."""
+    drops_packets: bool = False
+    """True if a link has random loss or a limited bandwidth. Runs of 0.8.0 and earlier did not record it."""
 
     @property
     def method(self) -> str:

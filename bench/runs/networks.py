@@ -60,6 +60,8 @@ class Shaper:
     """A cluster's emulated network. The cluster shapes replica links, and `bench.shaping` client links."""
 
     def __init__(self, cluster: Cluster | MemberNetwork) -> None:
+        self.relay_lag = ""
+        """A warning if a packet relay has fallen behind under the load."""
         self._counters_before: RelayCounters | None = None
         self._cluster = cluster
         self._name = cluster.layout.topology
@@ -78,10 +80,10 @@ class Shaper:
         """Mark the start of the period that `relay_lag` covers."""
         self._counters_before = await asyncio.to_thread(self._cluster.relay_counters)
 
-    async def relay_lag(self) -> str:
-        """Return a warning if a packet relay has fallen behind under the load. Raises `ClusterError` if it died."""
+    async def end_load(self) -> None:
+        """Set `relay_lag`. Raises `ClusterError` if the relay died."""
         counters = await asyncio.to_thread(self._cluster.relay_counters)
-        return "" if counters is None else counters.describe_lag(self._counters_before)
+        self.relay_lag = "" if counters is None else counters.describe_lag(self._counters_before)
 
     def endpoints(self, region: str, client: int = 0) -> str:
         """Return the URL for a Synod client in ``region``, nearest replica first.

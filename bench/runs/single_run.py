@@ -61,7 +61,7 @@ async def measure(plan: Plan, target: Target, run: RunResult, *, ceiling: float,
         probe = Probe(target)
         outputs, window = await generate(stack, plan, target, shaper, timeline=timeline, probe=probe)
         run.faults = target.fault_events() if timeline is None else timeline.events()
-        await _record_link_warnings(plan, run, shaper)
+        _record_link_warnings(plan, run, shaper)
     run.stages, run.resources, run.counters = probe.stages, probe.resources, probe.counters
     run.leader, run.leader_at_end = probe.leader, probe.leader_at_end
     if probe.clocks:
@@ -129,14 +129,17 @@ async def _set_up_network(plan: Plan, target: Target, run: RunResult) -> Shaper 
     return shaper
 
 
-async def _record_link_warnings(plan: Plan, run: RunResult, shaper: Shaper | None) -> None:
+def _record_link_warnings(plan: Plan, run: RunResult, shaper: Shaper | None) -> None:
     """Record in which ways the links did not behave like real ones."""
     if run.network is None or not plan.shape.topology:
         return
-    if run.network.shaper in {"transport", "simulated"} and load_topology(plan.shape.topology).lossy:
+    topology = load_topology(plan.shape.topology)
+    is_limited = any(link.bandwidth_mbit_s for link in (topology.link, *topology.links.values()))
+    run.network.drops_packets = topology.lossy or is_limited
+    if run.network.shaper in {"transport", "simulated"} and topology.lossy:
         run.network.message_loss = MESSAGE_LOSS
     if shaper is not None:
-        run.network.relay_lag = await shaper.relay_lag()
+        run.network.relay_lag = shaper.relay_lag
 
 
 async def generate(
@@ -172,6 +175,8 @@ async def generate(
         if timeline is not None:
             await timeline.start(window.start)
         outputs = await pool.finish(plan.load.timeout_s)
+        if shaper is not None:
+            await shaper.end_load()
         if probe is not None and target.cluster is not None and plan.shape.hosts:
             probe.clocks = clock_records(pool.offsets, specs, target.cluster.layout)
         if watching is not None:

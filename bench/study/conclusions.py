@@ -9,12 +9,10 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from bench.report.significance import is_tie
 from bench.results import Scalar
 from bench.study.comparison import Row
 from bench.study.config import CONFIGURATIONS
-
-TIE: Final = 0.05
-"""A ratio that is this close to 1 names no winner. Each point is a single run."""
 
 
 class Conclusion(msgspec.Struct, frozen=True, kw_only=True):
@@ -108,7 +106,7 @@ def _outcome(conclusion: Conclusion, rows: Sequence[Row], setting: str) -> str:
         return "undecided: no peak"
     ratio, rival = _ratio(conclusion, rows, setting)
     names_a_winner = 1 in {conclusion.above, conclusion.below}
-    if names_a_winner and abs(ratio - 1) <= TIE:
+    if names_a_winner and is_tie(ratio, 1.0):  # a published figure has no interval
         return f"tie with {rival} ({ratio:.2f})"
     verdict = "reproduced" if conclusion.above < ratio < conclusion.below else "not reproduced"
     return f"{verdict} ({ratio:.2f})"

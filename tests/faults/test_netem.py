@@ -14,7 +14,7 @@ from click.testing import CliRunner
 from bench.cli import bench
 from bench.results import merged_latencies, percentile_ms, read_results
 from deploy.emulation.topology import Topology, load_topology
-from tests.faults import guest_relay
+from tests.faults import guest_relay, guest_tcp
 from tests.faults.guest_network import LEADER, TOLERANCE
 from tests.support.emulator import Disk, Emulator, MachineEnded
 
@@ -95,6 +95,16 @@ def test_the_packet_relay_shapes_a_link_as_netem_does(tmp_path: Path) -> None:
         assert measured["jitter_ms"] == pytest.approx(guest_relay.JITTER_MS, rel=0.3)
     assert relay["queue_packets"] == pytest.approx(netem["queue_packets"], abs=2)
     assert relay["queue_packets"] < guest_relay.BURST_PACKETS
+    assert reported(lines, "left") == []
+
+
+def test_netem_and_the_relay_lose_the_declared_share_of_a_tcp_stream(tmp_path: Path) -> None:
+    lines = boot(tmp_path, program="guest_tcp")
+    for measured in (reported(lines, "netem"), reported(lines, "relay")):
+        assert measured["largest_bytes"] < 1500
+        # About 200 packets are lost, so the bounds are more than four standard errors.
+        assert measured["loss"] == pytest.approx(guest_tcp.LOSS, rel=0.3)
+        assert measured["gaps_per_packet"] == pytest.approx(guest_tcp.LOSS, rel=0.3)
     assert reported(lines, "left") == []
 
 

@@ -1,4 +1,4 @@
-"""MultiPaxos with planted bugs that show only around a change of leader."""
+"""MultiPaxos and Raft with planted bugs that show only around a change of leader."""
 
 from functools import partial
 
@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from replica.consensus import multipaxos
 from replica.consensus.interface import Command, Proposed, Protocol
 from replica.consensus.multipaxos.planted import planted
+from replica.consensus.raft.planted import planted as planted_raft
 from replica.kv.batches import Payload
 from replica.kv.operations import Put
 
@@ -77,3 +78,4 @@ def create_stale_leader(context, options):
 LOSES_A_WRITE = replace(multipaxos.PROTOCOL, name="loses-a-write", create=partial(OneFaultyWrite, lose))
 APPLIES_TWICE = replace(multipaxos.PROTOCOL, name="applies-twice", create=partial(OneFaultyWrite, duplicate))
 READS_WHEN_DEPOSED = replace(multipaxos.PROTOCOL, name="reads-when-deposed", create=create_stale_leader)
+ACKNOWLEDGES_BEFORE_SYNC = replace(planted_raft("vote counted before its sync"), name="acknowledges-before-sync")

@@ -13,7 +13,7 @@ from bench.cli import bench
 from bench.load.measurements import LatencyCollector, Window, merge
 from bench.report.headlines import headline
 from bench.report.views import ExperimentView, PointView
-from bench.results import FaultEvent, RunVerdict, read_results
+from bench.results import FaultEvent, Link, Network, Resources, RunVerdict, read_results
 from bench.results.blocks import latency_blocks, throughput_blocks
 from bench.runs.progress import SilentProgress
 from bench.runs.runner import Settings, run_suite
@@ -82,6 +82,19 @@ def test_a_run_has_no_blocks_if_an_earlier_generator_took_part():
 )
 def test_one_run_shows_a_lead_only_across_its_blocks(slower, start):
     assert said(open_loop([10] * 100), open_loop(slower)).startswith(start)
+
+
+@pytest.mark.parametrize(
+    ("round_trip_ms", "slower", "leads"),
+    [(0, [60, 70], False), (50, [11, 119], False), (50, [60, 70], True)],
+    ids=["no network", "only some are slower", "all wait a round trip more"],
+)
+def test_on_a_busy_machine_one_run_leads_only_by_the_network(round_trip_ms, slower, leads):
+    network = Network(shaper="relay", links=[Link(one="a", other="b", declared_ms=round_trip_ms)])
+    runs = open_loop([10] * 100, network=network), open_loop(slower * 50, network=network)
+    assert said(*runs).startswith("a leads")
+    runs[1].resources = [Resources(name="machine", cpu_user_s=10.0)]
+    assert said(*runs).startswith("a leads" if leads else "a and b are too close to call from one run on a busy")
 
 
 @pytest.mark.parametrize(("simulated", "leads"), [(True, 2), (False, 0)])

@@ -32,7 +32,7 @@ async def simulate(directory, *faults, protocol="multipaxos", seconds=4.0, rate=
 
 
 @pytest.mark.heavy
-@pytest.mark.parametrize("fault", ["kill leader", "pause leader", "partition region ohio"])
+@pytest.mark.parametrize("fault", ["power-off leader", "pause leader", "partition leader", "partition region ohio"])
 async def test_losing_the_leader_costs_an_election_and_no_operation(tmp_path, fault):
     run = await simulate(tmp_path, f"0.5s {fault} for 3s", cluster={"topology": "wan3", "leader": "ohio"})
     assert 300 < run.faults[0].pause_ms < 2000
@@ -110,12 +110,12 @@ async def test_a_history_that_cannot_reach_the_fault_gives_no_verdict(tmp_path):
 
 
 @pytest.mark.heavy
-@pytest.mark.parametrize("faults", [["1.9s kill leader"], ["0.5s kill follower for 2.5s"]], ids=["election", "restart"])
+@pytest.mark.parametrize("faults", [["1.9s power-off leader"], ["0.5s kill follower for 2.5s"]], ids=["election", "restart"])
 async def test_a_history_that_ends_before_the_recovery_gives_no_verdict(tmp_path, faults):
     run = await simulate(tmp_path, *faults, changes={"keys": 1}, **SMALL_HISTORY)
     assert run.faults[0].at_s < run.verdict.until_s
     assert run.verdict.answer == "unknown"
-    assert "does not cover the recovery from kill" in run.verdict.reason
+    assert f"does not cover the recovery from {run.faults[0].kind}" in run.verdict.reason
 
 
 @pytest.mark.heavy

@@ -7,7 +7,17 @@ import pytest
 from msgspec.structs import replace
 
 from bench.advisor import command
-from bench.results import Deployment, Failure, Latencies, RunResult, RunVerdict, Series, encode_histogram, new_histogram
+from bench.results import (
+    Deployment,
+    Failure,
+    Latencies,
+    RunResult,
+    RunVerdict,
+    Series,
+    Summary,
+    encode_histogram,
+    new_histogram,
+)
 from deploy.emulation.topology import load_topology
 
 pytestmark = pytest.mark.heavy
@@ -24,6 +34,7 @@ def run_of(target, experiment, repetition, latency_ms):
         deployment=Deployment(target="synod", label=target.label),
         verdict=RunVerdict(answer="ok"),
         measured_s=(3, 19),
+        summary=Summary(operations=1010, mean_ms=latency_ms),
     )
     for region, factor, count in (("ohio", 0.5, 1000), ("virginia", 2.5, 10)):
         histogram = new_histogram()

@@ -1,0 +1,32 @@
+"""A fault starts the same kind of failover in virtual time as on real processes."""
+
+import pytest
+from click.testing import CliRunner
+
+from bench.cli import bench
+from bench.results import read_results
+
+pytestmark = [pytest.mark.heavy, pytest.mark.timeout(900)]
+
+ELECTION_TIMEOUT_S = 8.0
+"""So long that a slow machine cannot make a fast failover look like an election timeout."""
+
+
+@pytest.mark.parametrize(
+    ("kind", "address"), [("kill", "refused"), ("pause", "silent"), ("partition", "silent"), ("power-off", "silent")]
+)
+def test_only_a_refused_connection_saves_the_election_timeout(tmp_path, kind, address):
+    command = (
+        "run --target simulated --target synod --protocol raft --workload writes --rate 10 --arrivals constant "
+        f"--seconds {2 * ELECTION_TIMEOUT_S} --no-report --brief --into {tmp_path} "
+        f"--option election_timeout_min_s={ELECTION_TIMEOUT_S} --option election_timeout_max_s={ELECTION_TIMEOUT_S + 2}"
+    )
+    done = CliRunner().invoke(bench, [*command.split(), "--fault", f"2s {kind} leader"], catch_exceptions=False)
+    assert done.exit_code == 0, done.output
+    simulated, real = read_results(tmp_path).runs
+    assert simulated.deployment.simulated != real.deployment.simulated
+    for run in (simulated, real):
+        [fault] = run.faults
+        assert (fault.address, fault.error, run.verdict.digests) == (address, "", "agree")
+        assert (fault.pause_ms > 750 * ELECTION_TIMEOUT_S) == (address == "silent"), (run.id, fault)
+    assert simulated.faults[0].pause_ms < 1500 * ELECTION_TIMEOUT_S
