@@ -118,6 +118,11 @@ test-last-release: $(VENV)/.stamp-dev ## a subset of the last release's own test
 	@env -u PYTHONDONTWRITEBYTECODE SHORT_SWEEPS=1 $(BIN)/python -m tests.last_release --tmpfs -n $(WORKERS) \
 		--dist worksteal $(PYTEST_ARGS)
 
+.PHONY: test-make-bench
+test-make-bench: $(VENV)/.stamp-dev ## a short form of `make bench`, with the build of its image; skipped without Docker
+	@if docker version >/dev/null 2>&1; then tests/support/base_image.sh python:3.14-slim-bookworm; fi
+	@env -u PYTHONDONTWRITEBYTECODE $(BIN)/python -m pytest -rs tests/integration/bench/test_make_bench.py
+
 .PHONY: test-all
 test-all: $(VENV)/.stamp-dev ## every test, the slow ones and those for Docker or an emulator included
 	@$(BIN)/python -m pytest $(PYTEST_ARGS)

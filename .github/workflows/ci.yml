@@ -68,6 +68,18 @@ jobs:
       - if: failure() || cancelled()
         uses: ./.github/actions/keep-logs
 
+  bench:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/setup
+      - run: make test-make-bench
+      - if: failure() || cancelled()
+        uses: ./.github/actions/keep-logs
+
   peers:
     name: peers, Python ${{ matrix.python }}
     runs-on: ubuntu-24.04

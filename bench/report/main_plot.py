@@ -21,8 +21,11 @@ from replica.text.output import printable
 
 ALL_CLIENTS: Final = "all clients"
 
-LABELLED_BARS_MAX: Final = 24
-"""With more bars in a panel, their figures would overlap."""
+LABELLED_BARS_MAX: Final = 48
+"""With more bars in a panel, their figures would overlap even upright."""
+
+PANEL_CHARACTERS: Final = 90
+"""How many characters of the bars' figures fit side by side in a panel."""
 
 
 class _Panel(NamedTuple):
@@ -108,17 +111,22 @@ def _draw_bars(view: ExperimentView, palette: Palette, panels: Sequence[_Panel])
 
 def _draw_panel(axes: Any, panel: _Panel, labels: Sequence[str], palette: Palette) -> None:
     width = 0.8 / len(labels)
+    span = len(panel.groups) if len(panel.groups) > 1 else max(1.0, 2 - len(labels) / 8)  # a few bars stay slim
+    longest = max(len(panel.text(value)) for bars in panel.groups.values() for _, value in bars)
+    is_upright = longest > PANEL_CHARACTERS * width / span
     for position, bars in enumerate(panel.groups.values()):
         for point, value in bars:
             x = position + (labels.index(point.label) - (len(labels) - 1) / 2) * width
             marks = {"edgecolor": FAULT, "hatch": "xx"} if point.mark == "violation" else {}
             bar = axes.bar([x], [panel.scale * value], width * 0.9, facecolor=palette.colour(point.label), **marks)
             if len(labels) * len(panel.groups) <= LABELLED_BARS_MAX:
-                axes.bar_label(bar, [panel.text(value)], fontsize=9, padding=2)
+                axes.bar_label(
+                    bar, [panel.text(value)], fontsize=8 if is_upright else 9, padding=2, rotation=90 * is_upright
+                )
     axes.set_xticks(range(len(panel.groups)), [*map(printable, panel.groups)])
     if len(panel.groups) == 1:
-        axes.set_xlim(-1.0, 1.0)
-    axes.margins(y=0.15)
+        axes.set_xlim(-span / 2, span / 2)
+    axes.margins(x=0.02, y=0.08 * longest if is_upright else 0.15)
     axes.set_ylim(bottom=0)
     axes.grid(visible=False, axis="x")
     axes.set_ylabel(panel.title)

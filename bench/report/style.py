@@ -33,6 +33,7 @@ SYSTEM_COLOURS: Final = {
     "kpaxos": "#AA4499",
     "caspaxos": "#EE8866",
     "dynamo": "#BBCC33",
+    "n2paxos": "#B8860B",
     "null": "#999999",
 }
 

@@ -4,7 +4,8 @@
 #
 #   base_image.sh python:3.14-slim-bookworm
 #
-# The stand-in is Debian 12 with iproute2 and conda-forge's Python 3.14. Nothing else of the machine is changed.
+# The stand-in is Debian 12 with iproute2 and conda-forge's Python 3.14. Nothing else of the machine is changed,
+# except that debootstrap is installed under CI=true.
 set -eu
 image=$1
 pull_s=60
@@ -14,6 +15,9 @@ if timeout "$pull_s" docker pull --quiet "$image"; then exit 0; fi
 if [ "$image" != python:3.14-slim-bookworm ]; then
     echo "$image cannot be pulled, and there is a stand-in for python:3.14-slim-bookworm only" >&2
     exit 1
+fi
+if [ "${CI:-}" = true ] && ! command -v debootstrap >/dev/null; then
+    apt-get update --quiet && apt-get install --yes --quiet --no-install-recommends debootstrap
 fi
 for program in debootstrap micromamba; do
     command -v $program >/dev/null || { echo "$image cannot be pulled, and $program is not installed" >&2; exit 1; }

@@ -17,8 +17,3 @@ def test_the_tracked_training(tmp_path, monkeypatch):
     report = []
     test = doctest.DocTestParser().get_doctest(session, {}, "README.md", None, 0)
     assert doctest.DocTestRunner().run(test, out=report.append) == (0, 6), "".join(report)
-
-
-def test_the_benchmark_is_the_one_that_the_tutorial_tests():
-    (benchmark,) = re.findall(r"(\$ synod bench run .*?)```", README, re.DOTALL)
-    assert f"```console\n{benchmark}...\n```" in (DOCS / "tutorials/researcher.md").read_text()

@@ -5,10 +5,9 @@ from functools import partial
 import msgspec
 from msgspec.structs import replace
 
-from replica.consensus import multipaxos
-from replica.consensus.interface import Command, Proposed, Protocol
+from replica.consensus import multipaxos, raft
+from replica.consensus.interface import NO_TICKET, Command, Persisted, Proposed, Protocol
 from replica.consensus.multipaxos.planted import planted
-from replica.consensus.raft.planted import planted as planted_raft
 from replica.kv.batches import Payload
 from replica.kv.operations import Put
 
@@ -53,6 +52,29 @@ class OneFaultyWrite(Protocol):
         return self._corrupt(command, payload)
 
 
+class UnsyncedRaft(Protocol):
+    """Sends without waiting for a sync, and takes each write for durable at its next step."""
+
+    def __init__(self, context, options):
+        self._inner = raft.PROTOCOL.create(context, options)
+        self._written = []
+
+    def start(self, now):
+        return self._skip_syncs(self._inner.start(now))
+
+    def status(self):
+        return self._inner.status()
+
+    def step(self, now, events):
+        others = [event for event in events if not isinstance(event, Persisted)]
+        return self._skip_syncs(self._inner.step(now, [*self._written, *others]))
+
+    def _skip_syncs(self, effects):
+        self._written = [Persisted(persist.ticket) for persist in effects.persists]
+        effects.sends = [replace(send, after=NO_TICKET) for send in effects.sends]
+        return effects
+
+
 def lose(command, payload):
     """Store the put under a key that the workload does not have."""
     payload.operations[0] = Put(b"elsewhere", b"")
@@ -78,4 +100,4 @@ def create_stale_leader(context, options):
 LOSES_A_WRITE = replace(multipaxos.PROTOCOL, name="loses-a-write", create=partial(OneFaultyWrite, lose))
 APPLIES_TWICE = replace(multipaxos.PROTOCOL, name="applies-twice", create=partial(OneFaultyWrite, duplicate))
 READS_WHEN_DEPOSED = replace(multipaxos.PROTOCOL, name="reads-when-deposed", create=create_stale_leader)
-ACKNOWLEDGES_BEFORE_SYNC = replace(planted_raft("vote counted before its sync"), name="acknowledges-before-sync")
+ACKNOWLEDGES_BEFORE_SYNC = replace(raft.PROTOCOL, name="acknowledges-before-sync", create=UnsyncedRaft)

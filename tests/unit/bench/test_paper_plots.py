@@ -1,5 +1,6 @@
 """Tests of what a paper needs from the plots and tables: visible curves, knees, references and overall figures."""
 
+from itertools import combinations
 from types import SimpleNamespace
 
 import pytest
@@ -7,9 +8,10 @@ from matplotlib.backends.backend_agg import FigureCanvasAgg
 from matplotlib.markers import MarkerStyle
 
 from bench.report.axes import use_log_ticks
+from bench.report.main_plot import select_main_plot
 from bench.report.style import Palette, figure
 from bench.report.table_export import rows_of
-from bench.report.views import experiments_of
+from bench.report.views import ExperimentView, PointView, experiments_of
 from bench.results import merged_latencies, percentile_ms, read_results
 from bench.study import comparison
 from bench.study.config import published, select_figures
@@ -121,3 +123,22 @@ def test_a_legend_with_long_names_stays_inside_the_figure():
     (legend,) = fig.legends
     assert len(legend.get_texts()) == 4
     assert 0 <= legend.get_window_extent().x0 < legend.get_window_extent().x1 <= fig.bbox.x1
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize("targets", [3, 5, 8])
+@pytest.mark.parametrize("groups", [1, 4, 6])
+def test_each_bar_of_the_main_plot_has_a_figure_that_overlaps_no_other(targets, groups):
+    points = [
+        PointView(label=f"target {target}", value=f"case {group}", runs=[run_result("x", f"target {target}")])
+        for target in range(targets)
+        for group in range(groups)
+    ]
+    for point in points:
+        point.runs[0].summary.throughput = 88_888
+    view = ExperimentView(name="x", title="x", axis="workload", axis_title="", plot="", points=points)
+    figure = select_main_plot([view], Palette(view.labels)).draw()
+    figure.draw_without_rendering()
+    boxes = [text.get_window_extent() for text in figure.axes[0].texts]
+    assert len(boxes) == len(points)
+    assert not any(one.overlaps(other) for one, other in combinations(boxes, 2))

@@ -110,7 +110,9 @@ async def test_a_history_that_cannot_reach_the_fault_gives_no_verdict(tmp_path):
 
 
 @pytest.mark.heavy
-@pytest.mark.parametrize("faults", [["1.9s power-off leader"], ["0.5s kill follower for 2.5s"]], ids=["election", "restart"])
+@pytest.mark.parametrize(
+    "faults", [["1.9s power-off leader"], ["0.5s kill follower for 2.5s"]], ids=["election", "restart"]
+)
 async def test_a_history_that_ends_before_the_recovery_gives_no_verdict(tmp_path, faults):
     run = await simulate(tmp_path, *faults, changes={"keys": 1}, **SMALL_HISTORY)
     assert run.faults[0].at_s < run.verdict.until_s
