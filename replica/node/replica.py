@@ -19,7 +19,7 @@ from replica.wire import typed as wire
 
 from .administration.guard import AdminGuard
 from .administration.service import AdminService
-from .administration.switch_preparation import SwitchParticipant
+from .administration.switch_preparation import CheckSwitch, SnapshotAhead, SwitchParticipant
 from .availability import Condition
 from .clients.access import TokenFileError, Tokens
 from .clients.callers import Callers
@@ -27,19 +27,20 @@ from .clients.forwarding import Forwarder
 from .clients.service import SessionService
 from .clients.single_sign_on import SingleSignOn
 from .cluster.auth_client import AuthClient
-from .cluster.disk_watchdog import DiskWatchdog
+from .cluster.disk_watchdog import DiskWatchdog, Probe
 from .cluster.epochs import EpochSwitcher
 from .cluster.host import PeerHost
 from .cluster.join import Joiner
-from .cluster.lease_ttls import LeaseTtls
+from .cluster.lease_ttls import LeaseTtls, TtlRequest
 from .cluster.links import PeerLinks
+from .cluster.peer_requests import PeerRequests
 from .cluster.snapshot_fetcher import SnapshotFetcher
 from .cluster.snapshot_server import SnapshotServer
-from .cluster.upgrade import Upgrader
+from .cluster.upgrade import Upgrader, UpgradeState
 from .config import NodeConfig, TlsConfig
 from .engine import Engine
 from .errors import BadSecurity, CannotListen
-from .maintenance.consistency_check import ConsistencyChecker
+from .maintenance.consistency_check import CheckResult, Collect, ConsistencyChecker, Prepare
 from .maintenance.housekeeping import Housekeeper
 from .maintenance.integrity import IntegrityMonitor
 from .maintenance.quarantine import Quarantine
@@ -137,12 +138,18 @@ class Replica:
         self._quarantine: Quarantine = Quarantine(engine, disk)
         self.checker = checker = ConsistencyChecker(engine, disk, snapshots, links, self._quarantine)
         server = SnapshotServer(engine, disk, snapshots, links)
-        participant = SwitchParticipant(engine, snapshots, otherwise=checker.handle_request)
-        lease_ttls = LeaseTtls(engine, links, otherwise=participant.handle_request)
+        participant = SwitchParticipant(engine, snapshots)
+        lease_ttls = LeaseTtls(engine, links)
         engine.sessions.reads.fetch_lease_ttls = lease_ttls.fetch
-        self._watchdog = DiskWatchdog(engine, disk, links, otherwise=lease_ttls.handle_request)
-        self.upgrader = Upgrader(engine, disk, links, otherwise=self._watchdog.handle_request)
-        self.host = PeerHost(engine, disk, links, self.fetcher, server, handle_request=self.upgrader.handle_request)
+        self._watchdog = DiskWatchdog(engine, disk, links)
+        self.upgrader = Upgrader(engine, disk, links)
+        requests = PeerRequests()
+        requests.add(checker.handle_request, Prepare, Collect, CheckResult)
+        requests.add(participant.handle_request, CheckSwitch, SnapshotAhead)
+        requests.add(lease_ttls.handle_request, TtlRequest)
+        requests.add(self._watchdog.handle_request, Probe)
+        requests.add(self.upgrader.handle_request, UpgradeState)
+        self.host = PeerHost(engine, disk, links, self.fetcher, server, handle_request=requests.dispatch)
         self.integrity = IntegrityMonitor(engine, disk, snapshots, links, checker=checker, quarantine=self._quarantine)
         self._health = HealthService()
         self.housekeeper = Housekeeper(engine, disk, links, checker, self._health)

@@ -8,8 +8,6 @@ also keeps its import out of the pause, and finds a plug-in that is installed bu
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from typing import Final
 
 import msgspec
 
@@ -44,25 +42,16 @@ class Preparation(msgspec.Struct, frozen=True):
     """What the member remembers of its peers' protocols."""
 
 
-_requests: Final = msgspec.msgpack.Decoder(SwitchRequest)
-
-
 class SwitchParticipant:
     """Answers the requests of the replica that coordinates a switch."""
 
-    def __init__(self, engine: Engine, snapshots: Snapshotter, otherwise: Callable[[bytes], Awaitable[bytes]]) -> None:
-        """``otherwise`` answers all other requests of peers."""
+    def __init__(self, engine: Engine, snapshots: Snapshotter) -> None:
         self._engine = engine
         self._snapshots = snapshots
-        self._otherwise = otherwise
 
-    async def handle_request(self, request: bytes) -> bytes:
-        """Answer another member's encoded request. Raises `Unanswered`."""
-        try:
-            decoded = _requests.decode(request)
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-            return await self._otherwise(request)
-        return msgspec.msgpack.encode(await self.prepare(decoded))
+    async def handle_request(self, request: SwitchRequest) -> bytes:
+        """Return the encoded result of `prepare`. Raises `Unanswered`."""
+        return msgspec.msgpack.encode(await self.prepare(request))
 
     async def prepare(self, request: SwitchRequest) -> Preparation:
         """Execute a request. Raises `Unanswered` if this replica is out of service, and so counts as down."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import cached_property
 from typing import Final
@@ -48,14 +47,10 @@ class Probe(msgspec.Struct, frozen=True, omit_defaults=True, tag="check switch")
 class DiskWatchdog:
     """Implements `replica.driver.step_down.StepDownHost`."""
 
-    def __init__(
-        self, engine: Engine, disk: ReplicaStorage, links: PeerLinks, otherwise: Callable[[bytes], Awaitable[bytes]]
-    ) -> None:
-        """``otherwise`` answers all other requests of peers."""
+    def __init__(self, engine: Engine, disk: ReplicaStorage, links: PeerLinks) -> None:
         self._engine = engine
         self._disk = disk
         self._links = links
-        self._otherwise = otherwise
         self._probed: set[ReplicaId] = set()
         self._announced: dict[ReplicaId, SpaceRefusal] = {}
         """The refusal in the last probe to each peer."""
@@ -105,12 +100,9 @@ class DiskWatchdog:
             expires_at, refusal = self._refusals.get(engine.driver.status().leader, (0.0, None))
             engine.availability.leader_refusal = refusal if engine.clock() < expires_at else None
 
-    async def handle_request(self, request: bytes) -> bytes:
-        """Answer another member's encoded request. Raises `Unanswered`."""
-        try:
-            refusal = msgspec.msgpack.decode(request, type=Probe).refusal
-        except _MALFORMED:
-            return await self._otherwise(request)
+    async def handle_request(self, probe: Probe) -> bytes:
+        """Return this replica's encoded `PeerReport`."""
+        refusal = probe.refusal
         engine, writer, transport = self._engine, self._disk.writer, self._links.transport
         if refusal is not None and engine.running:
             # A replica that is short of space probes once per limit, so a refusal outlasts one lost probe.

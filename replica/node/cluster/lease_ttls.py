@@ -6,7 +6,6 @@ Only the leader's timers end leases. A follower's timers differ from them after 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
 
@@ -42,11 +41,9 @@ class _Batch(msgspec.Struct):
 class LeaseTtls:
     """Sends and answers `TtlRequest`. Each request opens a connection, so only one is in flight."""
 
-    def __init__(self, engine: Engine, links: PeerLinks, otherwise: Callable[[bytes], Awaitable[bytes]]) -> None:
-        """``otherwise`` answers all other requests of peers."""
+    def __init__(self, engine: Engine, links: PeerLinks) -> None:
         self._engine = engine
         self._links = links
-        self._otherwise = otherwise
         self._unsent = _Batch()
         self._sending = asyncio.Lock()
 
@@ -74,17 +71,13 @@ class LeaseTtls:
         reply = await self._links.transport.ask(leader, request, timeout_s=TIMEOUT_S)
         return msgspec.msgpack.decode(reply, type=dict[int, int | None])
 
-    async def handle_request(self, request: bytes) -> bytes:
-        """Answer another member's encoded request. Raises `Unanswered`."""
-        try:
-            renewals = msgspec.msgpack.decode(request, type=TtlRequest).renewals
-        except _MALFORMED:
-            return await self._otherwise(request)
+    async def handle_request(self, request: TtlRequest) -> bytes:
+        """Return the encoded TTLs. Raises `Unanswered` unless this replica leads."""
         engine = self._engine
         if not (engine.running and engine.is_leader()):
             raise Unanswered("this replica is not the leader")
         remaining_ms = {}
-        for lease, renewal in renewals.items():
+        for lease, renewal in request.renewals.items():
             known = engine.state.machine.leases.get(lease)
             # A follower may apply a renewal before the leader does, and then its own timer is the right one.
             if known is not None and known.renewal >= renewal:

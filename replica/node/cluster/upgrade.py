@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Iterable
 from functools import partial
 from typing import Final
 
@@ -56,15 +56,11 @@ _MALFORMED: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
 class Upgrader:
     """One replica's part in an upgrade."""
 
-    def __init__(
-        self, engine: Engine, disk: ReplicaStorage, links: PeerLinks, otherwise: Callable[[bytes], Awaitable[bytes]]
-    ) -> None:
-        """``otherwise`` answers all other requests of peers."""
+    def __init__(self, engine: Engine, disk: ReplicaStorage, links: PeerLinks) -> None:
         self._engine = engine
         self._features = engine.features
         self._disk = disk
         self._links = links
-        self._otherwise = otherwise
         self._holds = Holds()
         self._told: dict[ReplicaId, tuple[int, Holds]] = {}
         """The advertised level and the holds that each peer has confirmed."""
@@ -136,12 +132,8 @@ class Upgrader:
 
     # ---------------------------------------------------------------------------------------------------- exchange
 
-    async def handle_request(self, request: bytes) -> bytes:
-        """Answer another member's encoded request. Raises `Unanswered`."""
-        try:
-            state = _states.decode(request)
-        except _MALFORMED:
-            return await self._otherwise(request)
+    async def handle_request(self, state: UpgradeState) -> bytes:
+        """Adopt a peer's state, and return this replica's, encoded. Raises `Unanswered`."""
         try:
             await self._adopt(state.replica, state)
         except (OSError, StorageError) as error:

@@ -124,7 +124,6 @@ class CheckResult(msgspec.Struct, frozen=True, tag="finding"):
 Request: TypeAlias = Prepare | Collect | CheckResult
 
 _encode = msgspec.msgpack.Encoder().encode
-_requests: Final = msgspec.msgpack.Decoder(Request)
 _fingerprints: Final = msgspec.msgpack.Decoder(Fingerprint)
 
 
@@ -261,21 +260,14 @@ class ConsistencyChecker:
     async def _send(self, member: int, request: Request) -> bytes:
         """Send a request to a member, which may be this replica. Raises `Unanswered`."""
         if member == self._engine.config.replica:
-            return await self._handle(request)
+            return await self.handle_request(request)
         timeout_s = FINGERPRINT_TIMEOUT_S if isinstance(request, Collect) else REQUEST_TIMEOUT_S
         return await self._links.transport.ask(member, _encode(request), timeout_s=timeout_s)
 
     # ------------------------------------------------------------------------------------------------------ participant
 
-    async def handle_request(self, request: bytes) -> bytes:
-        """Answer another member's encoded request. Raises `Unanswered`."""
-        try:
-            decoded = _requests.decode(request)
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-            raise Unanswered(f"the request does not decode: {error}") from None
-        return await self._handle(decoded)
-
-    async def _handle(self, request: Request) -> bytes:
+    async def handle_request(self, request: Request) -> bytes:
+        """Return the encoded reply to a request of a member, which may be this one. Raises `Unanswered`."""
         match request:
             case Prepare():
                 self._prepare(request)
