@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Callable
 from math import inf
 from typing import Final, TypeAlias
+from zlib import crc32
 
 import msgspec
 
@@ -18,11 +19,18 @@ from replica.consensus.links import LARGE_BYTES, TRANSFER_WAIT_MAX_S
 from replica.consensus.options import COMMAND_BYTES_MAX, COMMAND_OVERHEAD_BYTES, LogOptions
 from replica.consensus.step import StepState
 
-CommandId: TypeAlias = tuple[int, int]
-"""(session, sequence)."""
+CommandId: TypeAlias = tuple[int, int, int]
 
 BACKOFF_FACTOR_MAX: Final = 16
 """The exponential backoff between retries is capped at this multiple of `retransmit_s`."""
+
+
+def identify(command: Command) -> CommandId:
+    """Return what a command shares only with its retries: its session, sequence number and count.
+
+    Without a session, the payload's checksum replaces the count, because a host need not number such commands.
+    """
+    return command.session, command.sequence, command.count if command.session else crc32(command.payload)
 
 
 class PendingCommand(msgspec.Struct):
@@ -70,7 +78,7 @@ class Forwarder:
 
     def take(self, command: Command, log: int, bytes_max: float = inf) -> bool:
         """Track a client's command. Reject it definitely and return False if it does not fit."""
-        identity = (command.session, command.sequence)
+        identity = identify(command)
         if identity in self._waiting:
             return True
         if len(command.payload) + COMMAND_OVERHEAD_BYTES > COMMAND_BYTES_MAX:
@@ -87,7 +95,7 @@ class Forwarder:
 
     def refused(self, command: Command) -> None:
         """Retry a command within a heartbeat, because the local log rejected or abandoned it."""
-        waiting = self._waiting.get((command.session, command.sequence))
+        waiting = self._waiting.get(identify(command))
         if waiting is not None:
             waiting.again_at = min(waiting.again_at, self._state.now + self._options.heartbeat_s)
             waiting.peers = ()
@@ -95,7 +103,7 @@ class Forwarder:
     def delivered(self, commands: tuple[Command, ...]) -> None:
         """Stop tracking commands that were delivered locally."""
         for command in commands:
-            waiting = self._waiting.pop((command.session, command.sequence), None)
+            waiting = self._waiting.pop(identify(command), None)
             if waiting is not None:
                 self.operations -= waiting.command.count
                 self._bytes -= len(waiting.command.payload)
@@ -134,7 +142,7 @@ class Forwarder:
         chunk: list[Command] = []
         size = 0
         for command in commands:
-            if (waiting := self._waiting.get((command.session, command.sequence))) is not None:
+            if (waiting := self._waiting.get(identify(command))) is not None:
                 waiting.peers = (leader,)
             if chunk and size + len(command.payload) > self._options.chunk_bytes_max:
                 self._state.send(leader, self._message(log, tuple(chunk)))

@@ -4,29 +4,19 @@ from __future__ import annotations
 
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Iterable
-from typing import Final, TypeAlias
-from zlib import crc32
+from typing import Final
 
 from msgspec.structs import replace
 
-from replica.consensus.composition.forwarding import Forwarder
+from replica.consensus.composition.forwarding import CommandId, Forwarder, identify
 from replica.consensus.interface import Command, Reason, Reject, ReplicaId
 from replica.consensus.leader.batching import CommandQueue
 from replica.consensus.multipaxos.state import PaxosState
 
 from .messages import Forward
 
-Identity: TypeAlias = tuple[int, int, int]
-"""A command's session, sequence number and count. Without a session, the payload's checksum replaces the count,
-because a host need not number such commands.
-"""
-
 REMEMBERED_MAX: Final = 4096
 """The number of delivered commands without a session whose slots the leader remembers."""
-
-
-def _identify(command: Command) -> Identity:
-    return command.session, command.sequence, command.count if command.session else crc32(command.payload)
 
 
 class ForwardedWrites:
@@ -35,9 +25,9 @@ class ForwardedWrites:
     def __init__(self, state: PaxosState, queue: CommandQueue) -> None:
         self._state = state
         self._queue = queue
-        self.origins: dict[Identity, ReplicaId] = {}
+        self.origins: dict[CommandId, ReplicaId] = {}
         """The replica at which each command's client waits."""
-        self._slots: OrderedDict[Identity, int] = OrderedDict()
+        self._slots: OrderedDict[CommandId, int] = OrderedDict()
         """The slots of the latest forwarded commands without a session."""
         self._forgotten = 0
         """The highest slot that was evicted from `_slots`."""
@@ -46,13 +36,13 @@ class ForwardedWrites:
         """Queue the commands, except those that are in flight and those that might be executed twice."""
         fresh = []
         for command in message.commands:
-            identity = _identify(command)
+            identity = identify(command)
             if identity not in self.origins and (command.session or self._is_undecided(identity, message)):
                 self.origins[identity] = origin
                 fresh.append(command)
         self._queue.offer(fresh)
 
-    def _is_undecided(self, identity: Identity, message: Forward) -> bool:
+    def _is_undecided(self, identity: CommandId, message: Forward) -> bool:
         """Return True if no slot that the sender has yet to deliver can hold this command, which is not in flight.
 
         A sender that lags behind `_forgotten` must therefore catch up before its retry is accepted.
@@ -60,7 +50,7 @@ class ForwardedWrites:
         last_possible_slot = self._slots.get(identity, self._forgotten)
         return message.ballot == self._state.promised and last_possible_slot <= message.delivered
 
-    def _remember(self, identity: Identity, slot: int) -> None:
+    def _remember(self, identity: CommandId, slot: int) -> None:
         self._slots[identity] = slot
         if len(self._slots) > REMEMBERED_MAX:
             _, evicted = self._slots.popitem(last=False)
@@ -70,12 +60,12 @@ class ForwardedWrites:
         """Forget the commands that this step delivers or rejects."""
         effects = self._state.effects
         for index, rejection in enumerate(effects.rejections):
-            if self.origins.pop(_identify(rejection.command), None):
+            if self.origins.pop(identify(rejection.command), None):
                 effects.rejections[index] = replace(rejection, definite=False)  # its origin will forward it again
         for delivery in effects.deliveries:
             for command in delivery.commands:
-                if self.origins.pop(_identify(command), None) and not command.session:
-                    self._remember(_identify(command), delivery.position)
+                if self.origins.pop(identify(command), None) and not command.session:
+                    self._remember(identify(command), delivery.position)
         if not self._state.leads:
             self.origins.clear()
 
@@ -92,8 +82,8 @@ class FollowerWrites:
         self._forwarded = forwarded
         self._forwarder = Forwarder(state, state.options, counters, lambda _log, commands: self._wrap(commands))
         self._unsent: list[Command] = []
-        self._sent_sessionless: dict[int, Command] = {}
-        """The waiting commands without a session that a leader may have received, by sequence number."""
+        self._sent_sessionless: dict[CommandId, Command] = {}
+        """The waiting commands without a session that a leader may have received."""
 
     def _wrap(self, commands: tuple[Command, ...]) -> Forward:
         return Forward(commands, self._state.promised, self._delivered())
@@ -125,7 +115,7 @@ class FollowerWrites:
         commands, self._unsent = tuple(self._unsent), []
         if not commands or leader is None:
             return
-        self._sent_sessionless.update((command.sequence, command) for command in commands if not command.session)
+        self._sent_sessionless.update((identify(command), command) for command in commands if not command.session)
         if leader == self._state.replica:
             self._forwarded.offer(leader, self._wrap(commands))
         else:
@@ -148,7 +138,7 @@ class FollowerWrites:
         self._forwarder.delivered(commands)
         for command in commands:
             if not command.session:
-                self._sent_sessionless.pop(command.sequence, None)
+                self._sent_sessionless.pop(identify(command), None)
 
     def check(self) -> None:
         """Assert the invariants of waiting commands."""
