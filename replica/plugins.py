@@ -11,6 +11,10 @@ import sys
 from functools import lru_cache
 from importlib import metadata
 from pathlib import Path
+from typing import Final
+
+PROTOCOL_GROUP: Final = "synod.protocols"
+"""The entry-point group of consensus protocols."""
 
 
 def entry_points(*, group: str) -> metadata.EntryPoints:

@@ -14,14 +14,14 @@ import warnings
 from typing import Final
 
 from replica.plugin_files import import_file
-from replica.plugins import entry_points
+from replica.plugins import PROTOCOL_GROUP, entry_points
 
 from .interface import ConfigurationError, ProtocolSpec
 
 _ROUTINGS: Final = ("leader", "nearest", "owner", "head-tail")
 _READ_METHODS: Final = ("log", "read-index", "lease", "quorum")
 
-GROUP: Final = "synod.protocols"
+GROUP: Final = PROTOCOL_GROUP
 """The entry-point group."""
 
 BUILT_IN: Final = {

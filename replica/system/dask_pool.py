@@ -25,6 +25,7 @@ from typing import Any, Final, Self, TypeVar
 from replica import __version__
 from replica.extras import extra
 from replica.plugin_files import neighbours_of, python_files
+from replica.plugins import PROTOCOL_GROUP
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -149,8 +150,6 @@ class DaskPool:
 
 def _describe_code(packages: Sequence[str], plug_ins: Sequence[str]) -> dict[str, str]:
     """Return the version or checksum of everything that determines a task's result; "" for what is missing."""
-    from replica.consensus.registry import BUILT_IN, GROUP
-
     code = {
         "Python": "{}.{}".format(*sys.version_info),
         "Synod": f"{__version__} (code {_checksum([_package_path(name) for name in packages])})",
@@ -160,8 +159,9 @@ def _describe_code(packages: Sequence[str], plug_ins: Sequence[str]) -> dict[str
         if file.suffix == ".py":
             own = file.parent if file.name == "__init__.py" else file
             code[name] = _checksum([own, *neighbours_of(file)]) if file.is_file() else ""
-        elif name not in BUILT_IN:
-            modules = sorted({each.module.partition(".")[0] for each in entry_points(group=GROUP, name=name)})
+        else:
+            providers = {each.module.partition(".")[0] for each in entry_points(group=PROTOCOL_GROUP, name=name)}
+            modules = sorted(providers.difference(packages))  # Synod's own checksum covers the built-in protocols
             code[name] = _checksum([_package_path(module) for module in modules]) if modules else ""
     return code
 
