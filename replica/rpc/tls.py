@@ -90,6 +90,8 @@ class Contexts:
             except ssl.SSLError as error:
                 raise ValueError(f"{files.authority} cannot be used: {describe_error(error)}") from None
             context.verify_mode = ssl.CERT_REQUIRED
+            # Every certificate in the file is a trust anchor, as in Go and grpcio, even an intermediate CA.
+            context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         return context
 
 

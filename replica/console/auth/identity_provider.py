@@ -22,6 +22,7 @@ from replica.client.errors import InvalidArgument, Unauthenticated, Unavailable
 from replica.console.settings import CLIENT_AUTH_METHODS, Settings, is_loopback
 from replica.console.web.certificates import read_certificates
 from replica.extras import extra
+from replica.system.https import trust_intermediates
 
 with extra("oidc"):
     import requests
@@ -136,7 +137,8 @@ class IdentityProvider:
             return self._discovery
         issuer = self._settings.oidc_issuer
         url = f"{issuer.rstrip('/')}/.well-known/openid-configuration"
-        response = requests.get(url, verify=self._verify, timeout=TIMEOUT_S, allow_redirects=False)
+        with trust_intermediates(requests.Session()) as session:
+            response = session.get(url, verify=self._verify, timeout=TIMEOUT_S, allow_redirects=False)
         if response.status_code != 200:
             raise ValueError(f"HTTP {response.status_code} from {url}")
         discovery = msgspec.json.decode(response.content, type=_Discovery)
@@ -150,7 +152,7 @@ class IdentityProvider:
     def _fetch_tokens(self, code: str, redirect_uri: str, verifier: str) -> Mapping[str, object]:
         discovery, secret = self._discover(), self._read_secret()
         method = self._auth_method(discovery, secret)
-        with self._client(redirect_uri, secret, method) as client:
+        with trust_intermediates(self._client(redirect_uri, secret, method)) as client:
             fetch: Callable[..., Mapping[str, object]] = partial(
                 client.fetch_token,
                 discovery.token_endpoint,

@@ -31,6 +31,7 @@ from replica.client.errors import Unauthenticated, Unavailable
 from replica.node.clients.oidc_claims import UserinfoDenied
 from replica.node.config.fields import OidcConfig
 from replica.node.config.validation import is_secure_url
+from replica.system.https import trust_intermediates
 
 ALGORITHMS: Final = tuple(f"{family}{bits}" for family in ("RS", "PS", "ES") for bits in (256, 384, 512))
 """Only public-key signatures: a console knows the client's secret, and must not be able to sign."""
@@ -195,9 +196,12 @@ class IdTokenVerifier:
 
         auth = authorize if access_token else None  # an entry in .netrc would replace a plain header
         trusted = self._config.authority or ssl.get_default_verify_paths().cafile or True
-        with requests.get(
-            url, auth=auth, verify=trusted, timeout=FETCH_TIMEOUT_S, allow_redirects=False, stream=True
-        ) as response:
+        with (
+            trust_intermediates(requests.Session()) as session,
+            session.get(
+                url, auth=auth, verify=trusted, timeout=FETCH_TIMEOUT_S, allow_redirects=False, stream=True
+            ) as response,
+        ):
             if response.status_code != 200:
                 failure = _AccessDenied if response.status_code in {401, 403} else ValueError
                 raise failure(f"{url} answers with status {response.status_code}")

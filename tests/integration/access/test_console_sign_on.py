@@ -100,7 +100,7 @@ async def test_local_users_and_sessions_do_not_depend_on_the_provider(site, prov
             released.wait()
             raise ConnectionResetError
 
-        monkeypatch.setattr("requests.get", hang)
+        monkeypatch.setattr("requests.Session.get", hang)
         waiting = asyncio.gather(*(ann.get("/sign-in/oidc") for _ in range(40)))  # more than asyncio has threads
         try:
             await eventually(hanging.is_set, "the provider hangs")

@@ -108,6 +108,7 @@ class HttpConnections:
         if self._context is None:
             context = ssl.create_default_context()
             context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # as lenient with a private CA as towards the replicas
+            context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # the CA may be an intermediate
             if self._authority:
                 context.load_verify_locations(self._authority)
             self._context = context
