@@ -9,8 +9,11 @@ preface, so a request reaches at most one of them. With a single address there i
 from __future__ import annotations
 
 import asyncio
+import errno
+import os
 import socket
 import ssl
+import sys
 from collections import deque
 from collections.abc import Sequence
 from itertools import zip_longest
@@ -86,11 +89,33 @@ async def _open(
     sock = socket.socket(address.family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
     try:
         sock.setblocking(False)
-        await loop.sock_connect(sock, address.target)
+        await _connect_socket(loop, sock, address)
         await loop.create_connection(lambda: protocol, sock=sock, **options)
     except BaseException:
         sock.close()
         raise
+
+
+async def _connect_socket(loop: asyncio.AbstractEventLoop, sock: socket.socket, address: Address) -> None:
+    """Connect a non-blocking socket without using a thread. Raises `OSError`.
+
+    uvloop's ``sock_connect`` resolves even an IP address in libuv's thread pool, which two slow look-ups fill.
+    """
+    uvloop = sys.modules.get("uvloop")
+    if uvloop is None or not isinstance(loop, uvloop.Loop):
+        await loop.sock_connect(sock, address.target)
+        return
+    code = sock.connect_ex(address.target)
+    if code in {errno.EINPROGRESS, errno.EINTR}:
+        writable = asyncio.Event()
+        loop.add_writer(sock, writable.set)
+        try:
+            await writable.wait()
+        finally:
+            loop.remove_writer(sock)
+        code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+    if code:
+        raise OSError(code, os.strerror(code))
 
 
 class _Race:

@@ -204,3 +204,21 @@ def test_peers_find_each_other_behind_a_dead_address(run, tmp_path):
             assert cluster.running[1].links.transport.peers()[2].connected
 
     run(scenario())
+
+
+def test_an_ip_address_needs_no_look_up_under_uvloop():
+    class LoopWithoutResolver(pytest.importorskip("uvloop").Loop):
+        async def getaddrinfo(self, *_arguments, **_options):
+            raise OSError("libuv's thread pool was used")
+
+    async def call_twice():
+        server = Server()
+        address = f"127.0.0.1:{await server.listen('127.0.0.1:0')}"
+        for answer in ("there is no method", "Connection refused"):
+            async with Channel(address) as channel:
+                with pytest.raises(RpcError, match=answer):
+                    await channel.unary_unary("/no/method")(b"")
+            await server.stop()
+
+    with asyncio.Runner(loop_factory=LoopWithoutResolver) as runner:
+        runner.run(call_twice())
