@@ -628,6 +628,10 @@ class DiskHealth(msgspec.Struct):
     """This replica should not campaign, because a quorum of the others has healthier disks."""
     stalled: bool = False
     """Pending writes may never complete, so a leadership transfer must not wait for them."""
+    proposal_bytes_max: int = 1 << 62
+    """The driver holds back `Proposed` while more bytes of commands than this wait for the disk. A leader should do the
+    same with the commands that its peers forward.
+    """
 
 
 def base_feature_level() -> int:

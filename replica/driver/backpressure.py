@@ -16,7 +16,7 @@ from typing import Final
 from .apply_queue import ApplyQueue
 from .inbox import Inbox
 
-__all__ = ["UNSYNCED_BYTES_MAX", "Backpressure"]
+__all__ = ["PROPOSAL_SHARE", "UNSYNCED_BYTES_MAX", "Backpressure"]
 
 UNSYNCED_BYTES_MAX: Final = 96 << 20
 """The default limit. It exceeds a leader's window, so a follower that the quorum waits for keeps reading."""

@@ -240,6 +240,11 @@ class ProtocolDriver:
         """Return True if these messages need not trigger a step and can wait for a later one."""
         return self.sealed is None and all(map(self.protocol.can_wait, messages))
 
+    def takes_commands(self) -> bool:
+        """Return True if the protocol would now propose commands, or forward them to a leader."""
+        status = self.status()
+        return status.accepting or (self.serves_follower_writes and status.leader not in {None, self.replica})
+
     def is_congested(self, now: float) -> bool:
         """Return True if new commands should wait until the links to a quorum have capacity."""
         self._quorums = self._quorums or quorums_of(self.spec, self.configuration)

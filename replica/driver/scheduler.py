@@ -76,7 +76,7 @@ from .actions import (
     Action,
 )
 from .apply_queue import ApplyQueue
-from .backpressure import UNSYNCED_BYTES_MAX, Backpressure
+from .backpressure import PROPOSAL_SHARE, UNSYNCED_BYTES_MAX, Backpressure
 from .inbox import Inbox
 from .manifest import SnapshotManifest
 from .protocol_driver import ProtocolDriver, StepResult
@@ -156,6 +156,7 @@ class Scheduler:
     def __init__(self, driver: ProtocolDriver, queue: ApplyQueue, limits: SchedulerLimits, probes: Probes) -> None:
         self.inbox = Inbox()
         self.backpressure = Backpressure(self.inbox, queue, limits.unsynced_bytes_max)
+        driver.disk.proposal_bytes_max = int(limits.unsynced_bytes_max * PROPOSAL_SHARE)
         self.mode = _RUNNING
         self.iteration = self.commit = self.flush = _IDLE
         self.applying = _APPLIED
@@ -308,7 +309,7 @@ class Scheduler:
     def _may_propose(self) -> bool:
         """Return False if commands must wait for the disk or the links. A protocol that would reject them gets them."""
         congested = self._full_links and self._driver.is_congested(self._stepped_at)
-        return not ((congested or self.backpressure.holds_commands) and self._driver.status().accepting)
+        return not ((congested or self.backpressure.holds_commands) and self._driver.takes_commands())
 
     def _dispatch(self, result: StepResult) -> list[Action]:
         """Queue a step's output, and order its sending, committing and applying."""

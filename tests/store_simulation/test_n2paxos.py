@@ -9,9 +9,12 @@ import synod
 from replica.rpc import RpcError
 from replica.transport import state_comparison
 
+from . import faults
 from .cluster import eventually, start_cluster
 from .scripted import simulated
 from .test_failover import etcd_client
+from .world.network import NETWORK
+from .world.scheduler import SCHEDULER
 
 pytestmark = pytest.mark.heavy
 
@@ -150,3 +153,47 @@ async def test_concurrent_reads_of_leases_share_their_connections_to_the_leader(
         described = await asyncio.gather(*map(store.describe_lease, leases))
     assert [each.remaining_ms for each in described] == leases
     assert 0 < open_channel.call_count < 10
+
+
+@pytest.mark.parametrize(("region", "down_at_first"), [("", False), ("", True), ("home", False)])
+@simulated
+async def test_a_client_returns_to_its_nearest_replica(region, down_at_first):
+    cluster = await start_cluster(protocol="n2paxos", delay_s=DELAY_S)
+    await until_followers_write(cluster)
+    nearest, here = cluster.followers[0], SCHEDULER.process.machine
+    endpoints = cluster.leader.engine.endpoints_of(cluster.configuration)
+    endpoints[nearest.id - 1].region = "home"
+    for node in cluster.members:
+        NETWORK.route(here, node.machine).delay_s = 0.001 if node is nearest else 3 * DELAY_S
+        node.engine.endpoints_of = lambda _configuration: endpoints
+    store, added = cluster.connect(region=region, timeout_s=30), []
+
+    async def write_until(*, at_nearest):
+        async with asyncio.timeout(30):
+            while not added or (store._main.engine.replica == nearest.id) != at_nearest:
+                added.append((await store.add("count", 1)).value)
+                await asyncio.sleep(0.2)
+
+    if not down_at_first:
+        await write_until(at_nearest=True)
+    with faults.silence(nearest.machine):
+        await write_until(at_nearest=False)
+        await asyncio.sleep(4)
+    await write_until(at_nearest=True)
+    assert added == list(range(1, len(added) + 1))
+
+
+@simulated
+async def test_a_follower_holds_its_clients_writes_for_its_slow_disk():
+    cluster = await start_cluster(protocol="n2paxos")
+    await until_followers_write(cluster)
+    scheduler = cluster.followers[0].engine.loop.scheduler
+    store = cluster.connect([cluster.followers[0]], region="elsewhere")
+    await store.put("key", b"value")
+    await asyncio.sleep(1)
+    scheduler.backpressure.holds_commands = True
+    put = asyncio.ensure_future(store.put("key", b"held"))
+    await asyncio.sleep(0.02)
+    assert scheduler.inbox.commands
+    await cluster.connect([cluster.leader], region="elsewhere").put("other", b"its sync ends the hold")
+    await put

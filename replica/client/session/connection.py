@@ -15,7 +15,6 @@ import random
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from copy import copy
-from math import inf
 from operator import attrgetter, methodcaller
 from threading import get_ident
 from typing import Any, Final, Protocol, overload
@@ -25,6 +24,8 @@ from replica.client.errors import Closed, MaybeCommitted, SynodError, Unavailabl
 from replica.client.session.batching import LARGE_BATCH
 from replica.client.session.engine import SessionEngine
 from replica.client.session.frames import QUEUE_OPERATIONS_MAX, SlidingDeadline
+from replica.client.session.nearest import NEARER_SHARE as NEARER_SHARE  # noqa: PLC0414 - the advisor imports it
+from replica.client.session.nearest import NearestReplica
 from replica.client.session.pings import Pings
 from replica.client.transport.adapter import as_callback_stream
 from replica.client.transport.background import spawn_background
@@ -47,15 +48,6 @@ GOODBYE_TIMEOUT_S: Final = 1.0
 
 TRANSFER_IDLE_S: Final = 1.0
 """A stream whose data has not moved for this long is not transferring."""
-
-MEASURE_TIMEOUT_S: Final = 1.0
-"""Timeout of a round-trip measurement; a slower replica is not considered."""
-
-NEARER_SHARE: Final = 0.7
-"""Switch to another replica if its round trip is at most this fraction of the current one's."""
-
-NEARER_ATTEMPTS_MAX: Final = 200
-"""Attempts, one every `SWEEP_S`, to switch to it without losing operations in flight."""
 
 PROBE_INTERVAL_FIRST_S: Final = 0.5
 PROBE_INTERVAL_MAX_S: Final = 8.0
@@ -187,7 +179,7 @@ class Connection:
         """The engine's response count when the stream opened; None once the stream has delivered a response."""
         self._closing = False
         self._endpoint = ""
-        self._measured = False
+        self._nearest = NearestReplica(port, self._status_of, self._switch_to_nearer)
         self._measuring: asyncio.Task[None] | None = None
         self._probing: asyncio.Task[None] | None = None
         self._checking: asyncio.Task[None] | None = None
@@ -451,6 +443,8 @@ class Connection:
             self._leader_probe.opened(endpoint, hello.cluster, chosen=self._connector.seeks_nearer)
             reconnect = opened if isinstance(opened, Reconnect) else await self._run_stream(opened, endpoint)
             self._leader_probe.detached()
+            if self._measuring is not None:
+                self._measuring.cancel()
             if self.engine.answers != answers and not (reconnect.stay or reconnect.nearer or self._closing):
                 self._view.failovers += 1
             self.engine.detached(reconnect.describe(endpoint))
@@ -550,34 +544,17 @@ class Connection:
         discovery.reached(address)
         self._after_engine()
 
-    async def _find_nearest(self) -> None:
-        """Measure the round trip to each replica once, and switch to the nearest if it is clearly nearer."""
-        endpoints = list(dict.fromkeys((self._endpoint, *self._connector.discovery.known)))
-        seconds = dict(zip(endpoints, await asyncio.gather(*map(self._round_trip, endpoints)), strict=True))
-        nearest = min(endpoints, key=seconds.__getitem__)
-        logger.debug("round trips: %s", seconds)
-        if seconds[nearest] > NEARER_SHARE * seconds[endpoints[0]]:
-            return
-        for _ in range(NEARER_ATTEMPTS_MAX):
-            if self._closing or self._endpoint == nearest:
-                return
-            if self.engine.switch_to_nearer(nearest):
-                self._after_engine()
-                return
-            await asyncio.sleep(SWEEP_S)
+    async def _seek_nearest(self) -> None:
+        if self.engine.seeks_nearest:
+            await self._nearest.seek_by_round_trip(self._endpoint, self._connector.discovery.known)
+        else:
+            await self._nearest.seek_by_location(self.engine.nearer_endpoints)
 
-    async def _round_trip(self, endpoint: str) -> float:
-        """Return the shorter of two round trips in seconds; infinite if the replica does not respond."""
-        best = inf
-        for _ in range(2):
-            began = self._loop.time()
-            try:
-                async with asyncio.timeout(MEASURE_TIMEOUT_S):
-                    await self._port.status(endpoint)
-            except (StreamLost, TimeoutError):
-                continue
-            best = min(best, self._loop.time() - began)
-        return best
+    def _switch_to_nearer(self, endpoint: str) -> bool:
+        if self._closing or not self.engine.switch_to_nearer(endpoint):
+            return False
+        self._after_engine()
+        return True
 
     # ------------------------------------------------------------------------------------------------- stream callbacks
 
@@ -611,9 +588,8 @@ class Connection:
                 if self._checking is None and self._view.may_be_balanced(self._port.endpoints):
                     self._checking = spawn_background(self._loop, self._check_advertised(), "synod-probe")
             self.pings.restart(supported=frame.welcome.local_reads and len(engine.endpoints) > 1)
-            if engine.seeks_nearest and not self._measured and len(engine.endpoints) > 1:
-                self._measured = True
-                self._measuring = spawn_background(self._loop, self._find_nearest(), "synod-nearest")
+            if (engine.seeks_nearest or engine.nearer_endpoints) and len(engine.endpoints) > 1:
+                self._measuring = spawn_background(self._loop, self._seek_nearest(), "synod-nearest")
         self._after_engine()
         if not self._awake:
             # Scheduled after the callers just completed, so that their next operations share one frame.

@@ -58,7 +58,7 @@ from replica.client.session.frames import Completion, FrameBuilder, Limits, Oper
 from replica.client.session.reads import LOCAL, ReadTracker
 from replica.client.session.rejections import PERMANENT, permanent_error, reason_of
 from replica.client.session.writes import WriteTracker
-from replica.client.transport.reconnect import MISMATCHES, Reconnect, nearer_endpoint
+from replica.client.transport.reconnect import MISMATCHES, Reconnect, nearer_endpoint, nearer_endpoints
 from replica.kv.operations import KEY_BYTES_MAX, Failed, Failure
 from replica.wire.typed import WIRE_VERSION, ClientFrame, Code, Hello, Rejection, ServerFrame
 
@@ -144,6 +144,8 @@ class SessionEngine(Generic[T]):
         self.read_at = -inf
         """When the results of a read last arrived, even of one that had timed out."""
         self._tried_nearby: set[str] = set()
+        self.nearer_endpoints: list[str] = []
+        """The replicas of the client's zone or region that could serve it in place of a more distant one."""
 
     # ------------------------------------------------------------------------------------------------- operations
 
@@ -352,6 +354,8 @@ class SessionEngine(Generic[T]):
                 else before.frame_bytes_max,
                 session_window=stated.session_window or before.session_window,
             )
+        any_serves = self._follow_leader and not welcome.leader and self.routing in {"nearest", "owner"}
+        self.nearer_endpoints = nearer_endpoints(welcome, self._region, self._zone) if any_serves else []
         self.attached = True
         if self._follow_leader and welcome.leader:
             if welcome.leader != welcome.replica and welcome.leader_address:

@@ -16,7 +16,8 @@ from math import inf
 from typing import Any, Final
 
 from replica.client.errors import Closed, Compacted, FutureRevision, Overloaded, Unavailable
-from replica.client.session.connection import NEARER_SHARE, SWEEP_S, Connection, Waiter
+from replica.client.session.connection import SWEEP_S, Connection, Waiter
+from replica.client.session.nearest import NEARER_SHARE
 from replica.client.session.reads import LOCAL
 from replica.client.transport.background import spawn_background
 from replica.kv.operations import DescribeLease, ListLeases

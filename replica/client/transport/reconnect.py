@@ -55,6 +55,11 @@ def reconnect_after(error: BaseException) -> Reconnect:
 
 def nearer_endpoint(welcome: ServerFrame.Welcome, region: str, zone: str, tried: Container[str]) -> str:
     """Return an untried endpoint that is nearer than the connected replica; empty if there is none."""
+    return next((each for each in nearer_endpoints(welcome, region, zone) if each not in tried), "")
+
+
+def nearer_endpoints(welcome: ServerFrame.Welcome, region: str, zone: str) -> list[str]:
+    """Return the endpoints that are nearer than the connected replica, the nearest first."""
 
     def distance(endpoint: Endpoint) -> int:
         if zone and (endpoint.region, endpoint.zone) == (region, zone):
@@ -62,9 +67,5 @@ def nearer_endpoint(welcome: ServerFrame.Welcome, region: str, zone: str, tried:
         return 1 if region and endpoint.region == region else 2
 
     here = min((distance(each) for each in welcome.endpoints if each.replica == welcome.replica), default=2)
-    nearer = [
-        (distance(each), each.address)
-        for each in welcome.endpoints
-        if each.address and distance(each) < here and each.address not in tried
-    ]
-    return min(nearer)[1] if nearer else ""
+    nearer = [(distance(each), each.address) for each in welcome.endpoints if each.address and distance(each) < here]
+    return [address for _, address in sorted(nearer)]

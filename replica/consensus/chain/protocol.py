@@ -259,6 +259,7 @@ class Chain(Protocol):
         self._master.enqueue(event)
         if isinstance(event, PeerReset):
             self._passed_at = 0.0
+            self._forwarding.on_peer_reset(event.peer)
 
     def _finish_step(self) -> None:
         """Append, pass on, decide and deliver what this step's events allow."""

@@ -25,6 +25,10 @@ BACKOFF_FACTOR_MAX: Final = 16
 """The exponential backoff between retries is capped at this multiple of `retransmit_s`."""
 
 
+PROBE_BYTES_MAX: Final = 64 << 10
+"""A larger command is too expensive to repeat without backoff."""
+
+
 def identify(command: Command) -> CommandId:
     """Return what a command shares only with its retries: its session, sequence number and count.
 
@@ -45,6 +49,8 @@ class PendingCommand(msgspec.Struct):
     """The links that it depends on: that to its leader, or all if this replica proposed it."""
     relayed_by: float = 0.0
     """When it would have passed all members in a row, at the pace of its slow first hop."""
+    probes: int = 0
+    """How often `Forwarder.probe` has cut its backoff short."""
 
 
 class Forwarder:
@@ -100,6 +106,29 @@ class Forwarder:
             waiting.again_at = min(waiting.again_at, self._state.now + self._options.heartbeat_s)
             waiting.peers = ()
 
+    def on_peer_reset(self, peer: ReplicaId) -> None:
+        """End the backoff of the commands that were forwarded over a link which has just been re-established."""
+        for waiting in self._waiting.values():
+            if waiting.peers == (peer,):
+                waiting.again_at, waiting.relayed_by = self._state.now, 0.0
+
+    def probe(self) -> None:
+        """Exempt the oldest command from backoff, to notice when a link stops losing messages without a reset.
+
+        Its delivery ends the others' backoff. Call this before `due`, if the leader recognizes retries.
+        """
+        oldest = next(iter(self._waiting.values()), None)
+        if oldest is None or len(oldest.command.payload) > PROBE_BYTES_MAX:
+            return
+        if oldest.sent_at + self._options.retransmit_s <= self._state.now < oldest.again_at:
+            oldest.again_at = self._state.now
+            oldest.probes += 1
+
+    def _retry_sent_before(self, sent_at: float) -> None:
+        for waiting in self._waiting.values():
+            if waiting.sent_at < sent_at:
+                waiting.again_at = self._state.now
+
     def delivered(self, commands: tuple[Command, ...]) -> None:
         """Stop tracking commands that were delivered locally."""
         for command in commands:
@@ -107,6 +136,8 @@ class Forwarder:
             if waiting is not None:
                 self.operations -= waiting.command.count
                 self._bytes -= len(waiting.command.payload)
+                if waiting.probes > 1:  # at a replica that merely lags, each command may be probed once
+                    self._retry_sent_before(waiting.sent_at)
 
     def due(self) -> dict[int, tuple[Command, ...]]:
         """Return the commands that are due for a retry, by log."""

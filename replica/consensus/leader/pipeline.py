@@ -16,7 +16,17 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
-from replica.consensus.interface import Command, Message, Reason, Reconfigure, Reject, RejectRequest, ReplicaId, Send
+from replica.consensus.interface import (
+    Command,
+    Message,
+    Reason,
+    Reconfigure,
+    Reject,
+    RejectRequest,
+    ReplicaId,
+    Send,
+    Ticket,
+)
 from replica.consensus.links import LARGE_BYTES
 from replica.consensus.options import LogOptions
 from replica.consensus.slots.delivery import DeliveredLog
@@ -26,6 +36,26 @@ from replica.consensus.step import StepState
 from .batching import CommandQueue
 
 COMMIT_TIMER: Final = "commit"
+
+
+class UnsyncedProposals:
+    """The proposals that are not durable at the leader yet. Its followers may have decided them without it."""
+
+    def __init__(self, state: StepState) -> None:
+        self._state = state
+        self._sizes: deque[tuple[Ticket, int]] = deque()
+        self._bytes = 0
+
+    def add(self, size: int) -> None:
+        """Record a proposal of this step."""
+        self._sizes.append((self._state.next_ticket, size))
+        self._bytes += size
+
+    def is_full(self) -> bool:
+        """Return True if further commands must wait for the disk."""
+        while self._sizes and self._sizes[0][0] <= self._state.durable:
+            self._bytes -= self._sizes.popleft()[1]
+        return self._bytes > self._state.disk.proposal_bytes_max
 
 
 class Pipeline:
@@ -38,6 +68,8 @@ class Pipeline:
         self.in_flight: deque[tuple[int, int]] = deque()
         """(slot, value size) of the proposals beyond the decided prefix, ascending."""
         self.in_flight_bytes = 0
+        self.unsynced: UnsyncedProposals | None = None
+        """Set where commands also arrive in peers' messages, which the driver cannot hold back for a slow disk."""
         self._inherited: dict[tuple[int, int, int], tuple[int, Command]] = {}
         """The undecided large commands of earlier leaders with their slots, by session, sequence number and count."""
 
@@ -60,7 +92,7 @@ class Pipeline:
 
     def take(self, has_capacity: Callable[[], bool]) -> Iterator[tuple[bytes, tuple[Command, ...] | None]]:
         """Yield the values to propose, with their commands, while there is capacity. A seal comes last, with None."""
-        while self.queue and has_capacity():
+        while self.queue and has_capacity() and not (self.unsynced and self.unsynced.is_full()):
             commands = self.queue.take()
             if self._inherited and not (commands := self._without_inherited(commands)):
                 continue
@@ -72,6 +104,8 @@ class Pipeline:
         """Record a proposal of `size` bytes."""
         self.in_flight.append((slot, size))
         self.in_flight_bytes += size
+        if self.unsynced is not None:
+            self.unsynced.add(size)
 
     def retire(self, decided: int) -> None:
         """Drop the proposals up to slot `decided`."""

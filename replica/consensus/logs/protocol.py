@@ -194,6 +194,8 @@ class PartitionedLogs(api.Protocol):
                 state.voting = state.voting or isinstance(event, api.Admitted)
                 if isinstance(event, api.SnapshotUnavailable):
                     self._unavailable_peer = event.peer
+                elif isinstance(event, api.PeerReset):
+                    self._forwarding.on_peer_reset(event.peer)
                 for part in self._parts:
                     part.events.append(event)
             case api.Reconfigure():

@@ -15,6 +15,7 @@ from replica.consensus.interface import (
     Effects,
     Event,
     Message,
+    PeerReset,
     Proposed,
     ReadRequested,
     Reason,
@@ -24,6 +25,7 @@ from replica.consensus.interface import (
     Status,
 )
 from replica.consensus.leader.follower_reads import ELECTION_TIMEOUTS_MAX
+from replica.consensus.leader.pipeline import UnsyncedProposals
 from replica.consensus.multipaxos.learner import Learner
 from replica.consensus.multipaxos.messages import Accept, Accepted
 from replica.consensus.multipaxos.options import MultiPaxosOptions
@@ -47,6 +49,7 @@ class N2Paxos(MultiPaxos):
         state = self._state
         self._counters = Counter(forwarded=0, learned_slots=0)
         self._learner = Learner(state, self._log)
+        self._replication.pipeline.unsynced = UnsyncedProposals(state)
         self._forwarded = ForwardedWrites(state, self._replication.pipeline.queue)
         self._writes = FollowerWrites(state, self._forwarded, self._counters, lambda: self._log.delivered)
         self._pending_reads = PendingReads(state, self._log)
@@ -99,6 +102,8 @@ class N2Paxos(MultiPaxos):
         super()._on_rare(event)
         if isinstance(event, SnapshotInstalled):
             self._writes.retry_all()  # the snapshot may contain them, and then they are never delivered here
+        elif isinstance(event, PeerReset):
+            self._writes.on_peer_reset(event.peer)
 
     def _end_step(self) -> Effects:
         state, log = self._state, self._log

@@ -100,7 +100,12 @@ class FollowerWrites:
 
     def retry_overdue(self) -> None:
         """Send again, ahead of any new commands, those that may have been lost."""
+        self._forwarder.probe()
         self._unsent[:0] = self._forwarder.due().get(0, ())
+
+    def on_peer_reset(self, peer: ReplicaId) -> None:
+        """Make the commands overdue that were sent to `peer` over its previous connection."""
+        self._forwarder.on_peer_reset(peer)
 
     def retry_all(self) -> None:
         """Send the commands again in the order of their arrival, after a leader change or a snapshot.

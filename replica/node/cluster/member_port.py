@@ -49,7 +49,10 @@ class MemberPort:
         return stream
 
     async def status(self, endpoint: str) -> wire.StatusReply:
-        """Raise `StreamLost`: a gateway only follows the leader, and never requests a status."""
+        """Answer for this replica while it forwards writes, so that the session returns to it. Raises `StreamLost`."""
+        config = self._engine.config
+        if endpoint == self.endpoints[0] and _writes_locally(self._engine):
+            return wire.StatusReply(cluster=config.cluster, replica=config.replica, ready=True)
         raise StreamLost(f"{endpoint}: a gateway cannot request a status")
 
     async def await_successor(self, endpoint: str, silent: wire.SilentReplica) -> wire.StatusReply:

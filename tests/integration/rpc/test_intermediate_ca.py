@@ -1,7 +1,7 @@
 """Every kind of TLS client trusts a CA file with only an intermediate, and refuses what its sibling has issued."""
 
 import asyncio
-import datetime
+import datetime as dt
 import ssl
 from contextlib import closing, nullcontext
 
@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from replica.datasets.content.storage.http_connections import ConnectionPool
+from replica.datasets.content.storage.http_connections import HttpConnections
 from replica.rpc import Channel, RpcError, TlsFiles
 from replica.rpc.tls import HTTP1, Contexts
 from replica.system.https import trust_intermediates
@@ -26,8 +26,8 @@ pytestmark = pytest.mark.parametrize("issuer", ["trusted", "sibling"])
 
 
 def issue(name, issuer=None):
-    key, now = ec.generate_private_key(ec.SECP256R1()), datetime.datetime.now(datetime.UTC)
-    subject, day = x509.Name.from_rfc4514_string(f"CN={name}"), datetime.timedelta(days=1)
+    key, now = ec.generate_private_key(ec.SECP256R1()), dt.datetime.now(dt.UTC)
+    subject, day = x509.Name.from_rfc4514_string(f"CN={name}"), dt.timedelta(days=1)
     signer, signing_key = (issuer[0].subject, issuer[1]) if issuer else (subject, key)
     builder = x509.CertificateBuilder(
         signer, subject, key.public_key(), x509.random_serial_number(), now - day, now + day
@@ -85,7 +85,7 @@ async def test_https_to_an_identity_provider_and_to_a_console(files, issuer):
         with trust_intermediates(requests.Session()) as session, refusing_sibling(issuer, requests.exceptions.SSLError):
             session.trust_env = False
             assert session.get(f"https://{address}", verify=ca_file).status_code == 204
-        connection = ConnectionPool(ca_file)._create("https", address, None)
+        connection = HttpConnections(ca_file)._create("https", address, None)
         with closing(connection), refusing_sibling(issuer, ssl.SSLCertVerificationError):
             connection.request("GET", "/")
             with connection.getresponse() as response:

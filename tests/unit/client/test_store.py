@@ -573,7 +573,7 @@ def test_every_error_says_whether_it_may_have_taken_effect_and_what_to_do():
 
 
 async def test_without_a_leader_the_nearest_replica_is_measured_and_used(cluster, monkeypatch):
-    monkeypatch.setattr("replica.client.session.connection.MEASURE_TIMEOUT_S", 0.05)
+    monkeypatch.setattr("replica.client.session.nearest.MEASURE_TIMEOUT_S", 0.05)
     cluster.routing = "nearest"
     async with connected(cluster) as store:
         answer, never = store.port.status, asyncio.Event()

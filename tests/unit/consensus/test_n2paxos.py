@@ -2,7 +2,7 @@
 
 import pytest
 
-from replica.consensus.interface import Command, Proposed, Reason, Received
+from replica.consensus.interface import Command, PeerReset, Proposed, Reason, Received
 from replica.consensus.multipaxos.messages import Accepted
 from replica.consensus.n2paxos import PROTOCOL
 from replica.consensus.n2paxos.messages import Forward
@@ -217,3 +217,31 @@ def test_a_follower_bounds_the_bytes_of_its_waiting_commands():
     story.deliver_all()
     story[2].step(Proposed((second,)))
     assert [(each.command, each.reason) for each in story[2].rejections] == [(second, Reason.OVERLOADED)]
+
+
+@pytest.mark.parametrize(("size", "reconnects"), [(10, False), (100_000, True)])
+def test_forwarded_writes_do_not_wait_out_their_backoff_after_a_link_has_healed(size, reconnects):
+    story = led(retransmit_s=0.2)
+    story.cut.add((2, 1))
+    story[2].step(Proposed(tuple(Command(bytes([number]) * size, 7, number) for number in (1, 2, 3))))
+    story.wait(3.5)
+    assert not story[2].log
+    story.cut.clear()
+    if reconnects:
+        story[2].step(PeerReset(1))
+    story.wait(0.4)
+    assert [payload[0] for payload in story[2].log] == [1, 2, 3]
+
+
+def test_forwarded_writes_wait_for_the_leaders_slow_disk():
+    story = led()
+    story[1].inner._state.disk.proposal_bytes_max = 1500
+    story[1].syncs = False
+    for number in range(1, 6):
+        story[2].step(Proposed((Command(bytes(1000), 7, number),)))
+        story.wait(0.1)
+    assert len(story[2].log) == 2
+    story[1].syncs = True
+    story[1].sync()
+    story.wait(0.2)
+    assert len(story[2].log) == 5

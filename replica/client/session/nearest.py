@@ -1,0 +1,107 @@
+"""Keeps a connection at its nearest replica, under the protocols in which any replica serves it.
+
+A client with a region knows from a welcome which replicas are nearer, and any other measures round trips once. While a
+replica that may be nearer is out of service, the client polls its status, and returns when it is ready. A client that
+is at its nearest replica sends nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from math import inf
+from typing import Final
+
+from replica.client.transport.interface import Port, StreamLost
+from replica.wire.typed import StatusReply
+
+logger = logging.getLogger("replica.client")
+
+MEASURE_TIMEOUT_S: Final = 1.0
+"""Timeout of a round-trip measurement; a slower replica is not considered."""
+
+NEARER_SHARE: Final = 0.7
+"""Switch to another replica if its round trip is at most this fraction of the current one's."""
+
+SWITCH_RETRY_S: Final = 0.05
+SWITCH_ATTEMPTS_MAX: Final = 200
+"""Attempts to switch without losing operations in flight."""
+
+POLL_INTERVAL_FIRST_S: Final = 1.0
+POLL_INTERVAL_MAX_S: Final = 30.0
+"""The interval between polls doubles from the first value to this one. It restarts only after that long without a poll,
+because a replica may report that it is ready and then fail the client again.
+"""
+
+
+class NearestReplica:
+    """The search of one connection. Each stream runs one of the two ``seek`` methods, until it ends."""
+
+    def __init__(
+        self, port: Port, status_of: Callable[[str], Awaitable[StatusReply | None]], switch: Callable[[str], bool]
+    ) -> None:
+        """``status_of`` returns None for a silent or foreign replica, and ``switch`` False if it is not safe now."""
+        self._loop = asyncio.get_running_loop()
+        self._port = port
+        self._status_of = status_of
+        self._switch = switch
+        self._round_trips_s: dict[str, float] = {}
+        self._interval_s = POLL_INTERVAL_FIRST_S
+        self._poll_at = -inf
+
+    async def seek_by_location(self, nearer: Sequence[str]) -> None:
+        """Move to the first of the ``nearer`` endpoints that becomes ready."""
+        while nearer:
+            if ready := await self._poll(nearer):
+                await self._move(ready[0])
+
+    async def seek_by_round_trip(self, current: str, endpoints: Sequence[str]) -> None:
+        """Move from ``current`` to a clearly nearer endpoint. Return once all are known not to be."""
+        others = [each for each in endpoints if each != current]
+        if not self._round_trips_s:
+            await self._compare(current, others)
+        while candidates := [each for each in others if self._may_be_nearer(each, current)]:
+            if ready := await self._poll(candidates):
+                await self._compare(current, ready)
+
+    def _may_be_nearer(self, endpoint: str, current: str) -> bool:
+        seconds = self._round_trips_s.get(endpoint, inf)
+        return seconds == inf or seconds < NEARER_SHARE * self._round_trips_s.get(current, inf)
+
+    async def _poll(self, endpoints: Sequence[str]) -> list[str]:
+        """Wait for the next poll, and return the endpoints whose replicas are ready."""
+        if self._loop.time() > self._poll_at + POLL_INTERVAL_MAX_S:
+            self._interval_s = POLL_INTERVAL_FIRST_S
+        await asyncio.sleep(self._interval_s)
+        self._interval_s = min(2 * self._interval_s, POLL_INTERVAL_MAX_S)
+        statuses = await asyncio.gather(*map(self._status_of, endpoints))
+        self._poll_at = self._loop.time()
+        return [each for each, status in zip(endpoints, statuses, strict=True) if status is not None and status.ready]
+
+    async def _compare(self, current: str, others: Sequence[str]) -> None:
+        endpoints, seconds = [current, *others], self._round_trips_s
+        seconds.update(zip(endpoints, await asyncio.gather(*map(self._round_trip, endpoints)), strict=True))
+        logger.debug("round trips: %s", seconds)
+        nearest = min(endpoints, key=seconds.__getitem__)
+        if seconds[nearest] < NEARER_SHARE * seconds[current]:
+            await self._move(nearest)
+
+    async def _move(self, endpoint: str) -> None:
+        for _ in range(SWITCH_ATTEMPTS_MAX):
+            if self._switch(endpoint):
+                return
+            await asyncio.sleep(SWITCH_RETRY_S)
+
+    async def _round_trip(self, endpoint: str) -> float:
+        """Return the shorter of two round trips in seconds; infinite if the replica does not respond."""
+        best = inf
+        for _ in range(2):
+            began = self._loop.time()
+            try:
+                async with asyncio.timeout(MEASURE_TIMEOUT_S):
+                    await self._port.status(endpoint)
+            except (StreamLost, TimeoutError):
+                continue
+            best = min(best, self._loop.time() - began)
+        return best
