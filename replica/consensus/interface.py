@@ -87,6 +87,7 @@ from typing import Protocol as TypingProtocol
 import msgspec
 
 from .links import LinkHealth, unmeasured_links
+from .notices import ElectionNotice
 
 ReplicaId: TypeAlias = int
 """A replica's id, 1 or greater. Never reused, even after the replica is removed."""
@@ -540,6 +541,8 @@ class Effects(msgspec.Struct):
     snapshot_wish: SnapshotWish | None = None
     installs: list[Install] = msgspec.field(default_factory=list)
     answers: list[Answer] = msgspec.field(default_factory=list)
+    notices: tuple[ElectionNotice, ...] = ()
+    """Optional explanations of elections, which the replica logs and counts."""
 
 
 # ----------------------------------------------------------------------------------------------------- capabilities

@@ -82,6 +82,7 @@ from replica.consensus.interface import (
     validate_configuration,
 )
 from replica.consensus.membership import quorums_of
+from replica.consensus.notices import ElectionNotice
 from replica.consensus.quorums import Quorums
 from replica.consensus.timing import overridden_options
 
@@ -159,6 +160,8 @@ class ProtocolDriver:
         """Shared with every protocol object. The host sets `sync_s`, and `replica.driver.step_down` the rest."""
         self.links = links or LinkMonitor()
         self.retries = RetryFilter(self.links)
+        self.on_notice: Callable[[ElectionNotice], None] = lambda _notice: None
+        """A host that logs elections replaces this."""
         self._next_group = 1
         self._durable_group = 0
         self._build(applied)
@@ -437,6 +440,8 @@ class ProtocolDriver:
             self._deadline = min(self._timers.values(), default=None)
         if self.retries.pending:
             self.retries.on_effects(effects)
+        for notice in effects.notices:
+            self.on_notice(notice)
         # The lists need no copy: a result covers one step, and so far holds only released messages.
         result.installs = effects.installs
         result.deliveries = effects.deliveries

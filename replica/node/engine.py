@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Callable, Coroutine, Mapping, Sequence
+from math import inf
 from typing import Any, Protocol
 
 from replica.consensus.interface import (
@@ -46,6 +47,7 @@ from .clients.disk_digests import digest_of, disk_digests, refusal_for_other_dis
 from .clients.epoch_pause import EpochPause
 from .clients.load_shedding import BATCH_COMMANDS
 from .clients.per_key import PerKeySessions
+from .clients.request_log import RequestLog
 from .clients.sessions import Sessions
 from .clients.watches import Watches
 from .config import NodeConfig
@@ -63,10 +65,12 @@ from .response_budget import ResponseBudget
 from .slices import Slicer
 from .startup import to_node_failure
 from .state import ReplicatedState, abilities_of, make_registers
+from .telemetry.elections import ElectionLog
 from .telemetry.health_state import Check
 from .telemetry.lag import LagMonitor
 from .telemetry.logs import Logger
 from .telemetry.metrics import NodeMetrics
+from .telemetry.waits import WaitHistory
 
 __all__ = ["Engine", "Links"]
 
@@ -127,6 +131,15 @@ class Engine:
         self.clock = now
         """The protocol's clock, on which `link_monitor` must be kept too."""
         self.link_monitor = LinkMonitor()
+        self.waits = WaitHistory()
+        self.requests = RequestLog(logger, metrics.requests, self.waits)
+        self.elections = ElectionLog(
+            logger,
+            metrics,
+            self.waits,
+            timeout_s=lambda: getattr(self.driver.options, "election_timeout_min_s", inf),
+            problem=lambda: self.availability.reason,
+        )
         self.lag = LagMonitor(metrics, logger)
         self.slicer = Slicer(self.lag, begin_slice=self._discard_cost, fail=self.fail)
         self.listeners = Listeners(lambda: self.config)
@@ -147,6 +160,7 @@ class Engine:
             watches=self.watches,
             read_mode=config.reads,
             callers=callers,
+            requests=self.requests,
             pause=self.pause if self._total_order else None,
         )
         self.duties = LeaderDuties(self)
@@ -220,6 +234,7 @@ class Engine:
                 session_ids=session_ids,
             )
         self._links = links
+        self.driver.on_notice = self.elections.on_notice
         self.loop = MainLoop(
             driver=self.driver,
             writer=writer,
@@ -303,6 +318,11 @@ class Engine:
     def frame_failed(self, error: Exception) -> None:
         """Log an unexpected error from handling a client's frame, which is not fatal."""
         self.log.error("failed to handle a client frame", exc_info=error)
+
+    def flush_logs(self, *, force: bool = False) -> None:
+        """Log the lines that rate limits have held back: those that are due, or all with ``force``."""
+        for source in (self.lag, self.requests, self.elections):
+            source.flush(force=force)
 
     async def cancel_tasks(self) -> None:
         """Cancel all background tasks and wait for them."""

@@ -209,6 +209,7 @@ class Replica:
             config.limits.frame_bytes_max + (1 << 20),
             **({} if gateway is None else gateway.http_handlers()),
         )
+        server.on_call_ended = self.engine.requests.call_ended
         server.descriptors_max = _descriptors_for_clients()
         forwarder = Forwarder(self.engine, self.links.transport, self.engine.pause.awaits_failover)
         listeners = self.engine.listeners
@@ -271,6 +272,7 @@ class Replica:
         await self.links.transport.stop()
         if self.metrics_server is not None:
             self.metrics_server.close()
+        engine.flush_logs(force=True)
         self.disk.close()
 
     async def _transfer_leadership(self) -> None:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
+from typing import Any
 
 from .connection import Connection
 from .link import Link, SocketAddress
@@ -16,12 +18,19 @@ class Call(Stream):
     Everything runs in callbacks on the event loop's thread, without tasks. See `Stream` for sending and receiving.
     """
 
-    __slots__ = ("_deadline", "_timer", "_waiters")
+    __slots__ = ("_deadline", "_timer", "_waiters", "began_at", "is_known", "on_end", "request")
 
     _connection: Connection
+    began_at: float
+    """When the call arrived, by `time.monotonic`. The server sets this and `is_known` if it sets `on_end`."""
+    is_known: bool
+    """Whether the server has the method."""
 
     def __init__(self, connection: Connection, receiver: Receiver, path: str, metadata: Metadata) -> None:
         Stream.__init__(self, connection, receiver, path, metadata)
+        self.on_end: Callable[[Call], None] | None = None
+        self.request: Any = None
+        """Server: the decoded request of a unary call, which its receiver leaves here for `on_end`."""
         self._deadline: float | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._waiters: list[asyncio.Future[None]] | None = None
@@ -100,6 +109,10 @@ class Call(Stream):
 
     def _on_closed(self) -> None:
         self.on_partial = None  # it refers to the receiver
+        if self.on_end is not None:
+            on_end, self.on_end = self.on_end, None
+            on_end(self)
+        self.request = None
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

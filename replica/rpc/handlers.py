@@ -152,6 +152,8 @@ class Context:
             "stream" if streaming else "unary" for streaming in (handler.request_streaming, handler.response_streaming)
         )
         request = self._requests() if handler.request_streaming else await self._request()
+        if not (handler.request_streaming or handler.response_streaming):
+            self._call.request = request
         response = getattr(handler, "_".join(kinds))(request, self)
         if hasattr(response, "__aiter__"):
             try:

@@ -250,6 +250,7 @@ class Sender:
 
     def abandon(self, stream: Stream, status: Status, details: str, trailers: Metadata = ()) -> None:
         """End a call immediately. A gRPC server sends the status; otherwise the stream is reset with CANCEL."""
+        stream.status = status
         if not stream.number:
             if stream in self._pending_streams:  # otherwise it is about to fail with its connection
                 self._pending_streams.remove(stream)
@@ -348,6 +349,7 @@ class Sender:
 
     def _fail_stream(self, stream: Stream, status: Status, details: str) -> None:
         """Close a stream, discard its undelivered messages and notify its receiver. Sends nothing for it."""
+        stream.status = status
         stream.forget_waiting()
         self._close_stream(stream)
         stream.tell(stream.receiver.ended, status, details, ())

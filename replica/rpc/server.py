@@ -8,6 +8,7 @@ import socket
 import sys
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
+from time import monotonic
 from typing import Any, Final
 
 from replica.text.addresses import PORT_MAX, split_address
@@ -68,6 +69,8 @@ class Server:
         self.http2 = http2
         self.descriptors_max = sys.maxsize
         """A new connection is closed at once if the process has this many files open."""
+        self.on_call_ended: Callable[[Call], None] | None = None
+        """Called once for each call that has passed the guard, however it ends."""
         self._refusing = False
         self._guard = guard
         self._http1 = http1
@@ -106,6 +109,7 @@ class Server:
         """Run the guard and dispatch a new call."""
         if self._guard is not None:
             self._guard(call)
+        call.on_end, call.began_at, call.is_known = self.on_call_ended, monotonic(), True
         accept = self._methods.get(call.path)
         if accept is not None:
             call.receiver = accept(call)
@@ -116,6 +120,7 @@ class Server:
             found = (generic.service(details) for generic in self._generic)
             handler = next((each for each in found if each is not None), None)
         if handler is None:
+            call.is_known = False
             call.end(Status.UNIMPLEMENTED, f"there is no method {call.path}")
         else:
             call.receiver = context = Context(call, handler)

@@ -16,6 +16,8 @@ from .status import Metadata, RpcError, Status
 
 _LOG = logging.getLogger(__name__)
 
+_OK: Final = Status.OK
+
 _GZIP_OR_ZLIB: Final = 47
 """For `zlib.decompressobj`: the largest window, and either format."""
 
@@ -88,6 +90,7 @@ class Stream:
         "encoding",
         "unsent",
         "done",
+        "status",
         "on_partial",
         "_connection",
         "_headers_sent",
@@ -124,6 +127,8 @@ class Stream:
         """Bytes queued because of flow control or a full socket."""
         self.done = False
         """Whether the call has ended."""
+        self.status = _OK
+        """Server: the status with which the call has ended."""
         self.on_partial: Callable[..., None] | None = None
         """Called after bytes that leave their message incomplete; see `arrival.ArrivalReporter`."""
         self._connection = connection
@@ -230,6 +235,7 @@ class Stream:
         assert not self._connection.client, "a client half-closes or cancels a call"
         if not self.done and self._ending is None:
             self._ending = trailers_block(status, details, trailers, alone=not self._headers_sent)
+            self.status = status
             self._headers_sent = True
             if not self._send_queue:
                 self._connection.finish(self)

@@ -141,6 +141,8 @@ class EmbeddedProtocol:
             state.effects.sends.append(Send(send.to, self._wrap(self.number, send.message), after))
         for name, at in effects.timers.items():
             state.timer(self._timer_prefix + name, at)
+        for notice in effects.notices:
+            state.effects.notices += (replace(notice, facts={**notice.facts, "log": self.number}),)
         return effects
 
     def _host_ticket(self, after: Ticket) -> Ticket:

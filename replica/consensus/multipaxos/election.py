@@ -17,6 +17,7 @@ from replica.consensus.ballots import Ballot
 from replica.consensus.interface import ReplicaId
 from replica.consensus.leader.check_quorum import QuorumMonitor
 from replica.consensus.leader.elections import HEARTBEAT_TIMER, LeadershipTransfer, PreVoteTally
+from replica.consensus.notices import RefusalCause, StepDownCause
 
 from .leadership import Leadership
 from .log import Log
@@ -47,6 +48,7 @@ class Election:
         self._reads = reads
         self._recovery = recovery
         self._timer = leadership.timer
+        self._reporter = leadership.reporter
         self._pre_votes = PreVoteTally(state, state.quorums)
         self._monitor = QuorumMonitor(state, state.options)
         self._transfer: LeadershipTransfer | None = None
@@ -66,6 +68,7 @@ class Election:
         self._timer.reset()
         alone = state.quorums.phase1({state.replica}) and state.quorums.phase2({state.replica}) and not state.others
         if alone or (state.leads_first and not self._leadership.round_seen):
+            self._reporter.on_first_candidate()
             self._recovery.campaign()
 
     # ---------------------------------------------------------------------------------------------------------- PreVote
@@ -92,6 +95,7 @@ class Election:
         self._start_pre_vote()
 
     def _start_pre_vote(self) -> None:
+        self._reporter.on_pre_vote()
         self._leadership.step_down(None)
         self._state.role = Role.PRE_VOTING
         if self._pre_votes.begin():
@@ -106,17 +110,36 @@ class Election:
 
     def on_pre_vote(self, sender: ReplicaId, message: PreVote) -> None:
         """Reply whether this replica would promise the ballot."""
-        state, log = self._state, self._log
-        if not state.voting:
-            return
-        hears_leader = state.leads or (state.leader != sender and self._timer.hears_leader(sender))
-        awaits_promise = state.role is Role.PREPARING and self._timer.hears_voters(sender)
-        granted = (
-            not (hears_leader or awaits_promise) and message.ballot > state.promised and message.decided >= log.floor
-        )
-        if granted:
+        state = self._state
+        refusal = self._check_pre_vote(sender, message)
+        if refusal is None:
             self._timer.on_pre_vote_granted(sender, self._pre_votes)
-        state.send(sender, PreVoteReply(message.incarnation, message.number, granted, state.promised))
+        else:
+            self._reporter.on_refusal(
+                refusal,
+                sender,
+                pre_vote=True,
+                leader=state.leader,
+                ballot=message.ballot,
+                own_ballot=state.promised,
+                position=message.decided,
+                own_position=self._log.decided,
+            )
+        if state.voting:
+            state.send(sender, PreVoteReply(message.incarnation, message.number, refusal is None, state.promised))
+
+    def _check_pre_vote(self, sender: ReplicaId, message: PreVote) -> RefusalCause | None:
+        state = self._state
+        if not state.voting:
+            return RefusalCause.NOT_ADMITTED
+        hears_leader = state.leads or (state.leader != sender and self._timer.hears_leader(sender))
+        if state.role is Role.PREPARING and self._timer.hears_voters(sender):
+            return RefusalCause.ALREADY_VOTED
+        if hears_leader:
+            return RefusalCause.ELECTION_PENDING if state.leader is None else RefusalCause.LEADER_ALIVE
+        if message.ballot <= state.promised:
+            return RefusalCause.STALE_BALLOT
+        return RefusalCause.LOG_BEHIND if message.decided < self._log.floor else None
 
     def on_pre_vote_reply(self, sender: ReplicaId, message: PreVoteReply) -> None:
         """Count a grant, and campaign once there is a quorum."""
@@ -136,8 +159,11 @@ class Election:
         if not state.leads:
             return
         self._begin_with_ballot()
-        if self._monitor.quorum_lost(state.quorums.phase2) or self._recovery.stuck:
-            self._leadership.step_down(None)
+        if self._monitor.quorum_lost(state.quorums.phase2):
+            self._leadership.step_down(None, StepDownCause.QUORUM_LOST)
+            return
+        if self._recovery.stuck:
+            self._leadership.step_down(None, StepDownCause.LOG_BEHIND)
             return
         state.timer(HEARTBEAT_TIMER, state.now + state.options.heartbeat_s)
         state.broadcast(Heartbeat(state.ballot, self._log.decided, self._reads.rounds.round))
@@ -189,7 +215,7 @@ class Election:
             self._replication.commits.announce()
         if transfer.successor is not None:
             state.send(transfer.successor, TimeoutNow(state.ballot))
-        self._leadership.step_down(transfer.successor)
+        self._leadership.step_down(transfer.successor, StepDownCause.TRANSFER)
 
     def on_timeout_now(self, sender: ReplicaId, message: TimeoutNow) -> None:
         """Campaign at once, at the request of the outgoing leader."""
@@ -198,4 +224,5 @@ class Election:
             return
         self._leadership.see(message.ballot)
         self._timer.abstains_until = state.now
+        self._reporter.on_transfer_from(sender)
         self._recovery.campaign()

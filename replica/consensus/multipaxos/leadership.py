@@ -5,6 +5,8 @@ from __future__ import annotations
 from replica.consensus.ballots import Ballot
 from replica.consensus.interface import Reason, ReplicaId
 from replica.consensus.leader.elections import HEARTBEAT_TIMER, RETRY_TIMER, ElectionTimer
+from replica.consensus.leader.reporting import ElectionReporter
+from replica.consensus.notices import StepDownCause
 
 from .messages import Nack
 from .reads import Reads
@@ -20,6 +22,7 @@ class Leadership:
         self._replication = replication
         self._reads = reads
         self.timer = ElectionTimer(state, state.options)
+        self.reporter = ElectionReporter(state, self.timer)
         self.round_seen = 0
         """The highest round of any ballot seen. This replica's next ballot exceeds it."""
         self._followed = state.no_ballot
@@ -29,10 +32,11 @@ class Leadership:
         """Record that `ballot` exists."""
         self.round_seen = max(self.round_seen, ballot.round)
 
-    def step_down(self, leader: ReplicaId | None) -> None:
-        """Become a follower, of `leader` if known."""
+    def step_down(self, leader: ReplicaId | None, cause: StepDownCause = StepDownCause.HIGHER_BALLOT) -> None:
+        """Become a follower, of `leader` if known. `cause` is reported if this replica leads."""
         state = self._state
         if state.leads:
+            self.reporter.on_step_down(cause, leader, state.ballot)
             self._replication.abandon(leader)
             self._reads.rounds.refuse(Reason.NOT_LEADER, leader)
             state.timer(HEARTBEAT_TIMER, None)
@@ -58,5 +62,6 @@ class Leadership:
         if state.role is not Role.FOLLOWER:
             self.step_down(sender)
         state.leader = sender
+        self.reporter.former_leader = sender
         self.timer.heard_at, self.timer.heard_from = state.now, sender
         return True

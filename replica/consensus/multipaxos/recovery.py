@@ -12,6 +12,7 @@ from __future__ import annotations
 from replica.consensus.ballots import Ballot
 from replica.consensus.interface import ReplicaId, Ticket
 from replica.consensus.leader.elections import RETRY_TIMER, campaign_retry_s
+from replica.consensus.notices import RefusalCause
 
 from .catchup import CatchUpService
 from .leadership import Leadership
@@ -106,6 +107,7 @@ class Recovery:
         state.ballot = ballot
         state.role = Role.PREPARING
         self._leadership.timer.on_campaign(ballot.round)
+        self._leadership.reporter.on_campaign(ballot, log.decided)
         self._asked = log.decided + 1
         self._own_ticket = state.written
         self._answers = {}
@@ -177,6 +179,7 @@ class Recovery:
         state.role = Role.RECOVERING
         state.leader = state.replica
         self._leadership.timer.on_elected()
+        self._leadership.reporter.on_elected(state.ballot)
         self._reads.rounds.begin()
         self._target, self._source = max(
             ((answer.decided, replica) for replica, answer in self._answers.items() if replica in self._complete),
@@ -219,9 +222,14 @@ class Recovery:
         """Handle phase 1a: promise, and report the votes once the promise is durable."""
         state = self._state
         assert message.ballot.replica == sender, f"replica {sender} campaigns with ballot {message.ballot}"
+        reporter = self._leadership.reporter
         if not state.voting:
+            reporter.on_refusal(RefusalCause.NOT_ADMITTED, sender, pre_vote=False, ballot=message.ballot)
             return
         if message.ballot < state.promised:
+            reporter.on_refusal(
+                RefusalCause.STALE_BALLOT, sender, pre_vote=False, ballot=message.ballot, own_ballot=state.promised
+            )
             state.send(sender, Nack(message.ballot, state.promised))
             return
         if message.ballot > state.promised:

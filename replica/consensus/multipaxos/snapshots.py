@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from replica.consensus.notices import StepDownCause
+
 from .catchup import CatchUpService
 from .leadership import Leadership
 from .log import Log
@@ -22,7 +24,7 @@ class Snapshots:
         if self._state.role is Role.LEADING:
             # The request predates the campaign, and a replica outside the quorum knew of more decisions. The slots that
             # this leader proposed again are already decided, so it steps down.
-            self._leadership.step_down(None)
+            self._leadership.step_down(None, StepDownCause.LOG_BEHIND)
         self._log.install(frontier)
         self._catchups.on_snapshot()
 
@@ -30,4 +32,4 @@ class Snapshots:
         """Give up on the snapshot. A new leader that needed it steps down."""
         self._catchups.on_snapshot()
         if self._state.role is Role.RECOVERING:
-            self._leadership.step_down(None)
+            self._leadership.step_down(None, StepDownCause.LOG_BEHIND)

@@ -24,6 +24,7 @@ from replica.consensus.leader.elections import (
     PreVoteTally,
     campaign_retry_s,
 )
+from replica.consensus.notices import RefusalCause, StepDownCause
 
 from .leadership import Leadership
 from .leases import LeaseGrants
@@ -54,6 +55,7 @@ class Election:
         self._reads = reads
         self._grants = grants
         self._timer = leadership.timer
+        self._reporter = leadership.reporter
         self._pre_votes = PreVoteTally(state, state.quorums)
         self._votes: set[ReplicaId] = set()
         """The replicas with a durable vote for the current campaign."""
@@ -76,6 +78,7 @@ class Election:
             return
         self._timer.reset()
         if not state.others or (state.leads_first and not state.term):
+            self._reporter.on_first_candidate()
             self._campaign(released=0)
 
     # ---------------------------------------------------------------------------------------------------------- PreVote
@@ -102,6 +105,7 @@ class Election:
         self._start_pre_vote()
 
     def _start_pre_vote(self) -> None:
+        self._reporter.on_pre_vote()
         self._leadership.step_down(None)
         self._state.role = Role.PRE_VOTING
         if self._pre_votes.begin():
@@ -119,18 +123,40 @@ class Election:
     def on_pre_vote(self, sender: ReplicaId, message: PreVote) -> None:
         """Reply whether this replica would vote for the sender."""
         state = self._state
-        if not state.voting:
-            return
-        hears_leader = state.leads or (state.leader != sender and self._timer.hears_leader(sender))
-        granted = (
-            not hears_leader
-            and message.term > state.term
-            and self._up_to_date(message.last_index, message.last_term)
-            and not self._grants.binds(0)
-        )
-        if granted:
+        refusal = self._check_pre_vote(sender, message)
+        if refusal is None:
             self._timer.on_pre_vote_granted(sender, self._pre_votes)
-        state.send(sender, PreVoteReply(message.incarnation, message.number, granted, state.term))
+        else:
+            self._report_refusal(refusal, sender, message)
+        if state.voting:
+            state.send(sender, PreVoteReply(message.incarnation, message.number, refusal is None, state.term))
+
+    def _check_pre_vote(self, sender: ReplicaId, message: PreVote) -> RefusalCause | None:
+        state = self._state
+        if not state.voting:
+            return RefusalCause.NOT_ADMITTED
+        if state.leads or (state.leader != sender and self._timer.hears_leader(sender)):
+            return RefusalCause.ELECTION_PENDING if state.leader is None else RefusalCause.LEADER_ALIVE
+        if message.term <= state.term:
+            return RefusalCause.STALE_BALLOT
+        if not self._up_to_date(message.last_index, message.last_term):
+            return RefusalCause.LOG_BEHIND
+        return RefusalCause.LEASE_GRANTED if self._grants.binds(0) else None
+
+    def _report_refusal(self, cause: RefusalCause, sender: ReplicaId, message: PreVote | RequestVote) -> None:
+        state, log = self._state, self._log
+        self._reporter.on_refusal(
+            cause,
+            sender,
+            pre_vote=isinstance(message, PreVote),
+            leader=state.leader,
+            ballot=f"{state.epoch}.{message.term}",
+            own_ballot=state.ballot_name,
+            position=message.last_index,
+            own_position=log.last,
+            last_term=message.last_term,
+            own_last_term=log.last_term,
+        )
 
     def _up_to_date(self, last_index: int, last_term: int) -> bool:
         """Return True if a log with this last entry is at least as up to date as the local one."""
@@ -160,6 +186,7 @@ class Election:
         state.adopt(self._next_term(), vote=state.replica)
         state.role = Role.CAMPAIGNING
         self._timer.on_campaign(state.term)
+        self._reporter.on_campaign(state.ballot_name, self._log.last)
         self._votes = set()
         self._own_ticket = state.written
         self._released = released
@@ -194,8 +221,12 @@ class Election:
         """Handle RequestVote. While a lease grant is in force, neither vote nor adopt the term."""
         state = self._state
         if not state.voting or self._grants.binds(message.released):
+            self._report_refusal(
+                RefusalCause.LEASE_GRANTED if state.voting else RefusalCause.NOT_ADMITTED, sender, message
+            )
             return
         if message.term < state.term:
+            self._report_refusal(RefusalCause.STALE_BALLOT, sender, message)
             state.send(sender, StaleTerm(state.term), state.term_ticket)
             return
         self._leadership.enter(message.term)
@@ -205,6 +236,9 @@ class Election:
             self._timer.heard_from = sender
         if state.voted_for == sender:
             state.send(sender, Vote(state.term), state.vote_ticket)
+        else:
+            cause = RefusalCause.LOG_BEHIND if state.voted_for == NO_VOTE else RefusalCause.ALREADY_VOTED
+            self._report_refusal(cause, sender, message)
 
     def on_vote(self, sender: ReplicaId, message: Vote) -> None:
         """Count a vote for this replica."""
@@ -222,6 +256,7 @@ class Election:
         state.role = Role.LEADING
         state.leader = state.replica
         self._timer.on_elected()
+        self._reporter.on_elected(state.ballot_name)
         self._monitor.begin()
         self._transfer = None
         self._reads.begin()
@@ -235,7 +270,7 @@ class Election:
         if not state.leads:
             return
         if self._monitor.quorum_lost(state.quorums.phase2):
-            self._leadership.step_down(None)
+            self._leadership.step_down(None, StepDownCause.QUORUM_LOST)
             return
         state.timer(HEARTBEAT_TIMER, state.now + state.options.heartbeat_s)
         self._reads.send_heartbeat()
@@ -271,7 +306,7 @@ class Election:
         drained = replication.idle and (successor is None or replication.is_caught_up(successor))
         if transfer.complete(self._timer, drained=drained):
             replication.commits.announce()
-            self._leadership.step_down(successor)
+            self._leadership.step_down(successor, StepDownCause.TRANSFER)
             if successor is not None:
                 self._state.send(successor, TimeoutNow(self._state.term))
 
@@ -281,4 +316,5 @@ class Election:
         if not state.voting or message.term != state.term or state.leads or state.leader not in {sender, None}:
             return
         self._timer.abstains_until = state.now
+        self._reporter.on_transfer_from(sender)
         self._campaign(released=message.term)

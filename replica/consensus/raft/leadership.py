@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from replica.consensus.interface import Reason, ReplicaId
 from replica.consensus.leader.elections import HEARTBEAT_TIMER, RETRY_TIMER, ElectionTimer
+from replica.consensus.leader.reporting import ElectionReporter
+from replica.consensus.notices import StepDownCause
 
 from .log import Log
 from .messages import StaleTerm
@@ -21,6 +23,7 @@ class Leadership:
         self._replication = replication
         self._reads = reads
         self.timer = ElectionTimer(state, state.options)
+        self.reporter = ElectionReporter(state, self.timer)
         self.term_seen = 0
         """The highest term seen, adopted or not. The next campaign exceeds it."""
         self.matched = 0
@@ -31,10 +34,11 @@ class Leadership:
         """Record that `term` exists."""
         self.term_seen = max(self.term_seen, term)
 
-    def step_down(self, leader: ReplicaId | None) -> None:
-        """Become a follower, of `leader` if known."""
+    def step_down(self, leader: ReplicaId | None, cause: StepDownCause = StepDownCause.HIGHER_BALLOT) -> None:
+        """Become a follower, of `leader` if known. `cause` is reported if this replica leads."""
         state = self._state
         if state.leads:
+            self.reporter.on_step_down(cause, leader, state.ballot_name)
             self._replication.abandon(leader)
             self._reads.abandon(Reason.NOT_LEADER, leader)
             state.timer(HEARTBEAT_TIMER, None)
@@ -65,5 +69,6 @@ class Leadership:
         if state.role is not Role.FOLLOWER:
             self.step_down(sender)
         state.leader = sender
+        self.reporter.former_leader = sender
         self.timer.heard_at, self.timer.heard_from = state.now, sender
         return True

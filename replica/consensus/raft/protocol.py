@@ -184,7 +184,7 @@ class Raft(LeaderBasedProtocol):
         return True
 
     def status(self) -> Status:
-        return self._status(f"{self._state.epoch}.{self._state.term}", follower=self._state.role is Role.FOLLOWER)
+        return self._status(self._state.ballot_name, follower=self._state.role is Role.FOLLOWER)
 
     def snapshot_mark(self, frontier: Frontier) -> bytes:
         """Return the term of the entry at `frontier` and the current term, encoded."""

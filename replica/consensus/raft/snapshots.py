@@ -8,6 +8,7 @@ different entries at these indexes, and help to commit them.
 
 from __future__ import annotations
 
+from replica.consensus.notices import StepDownCause
 from replica.consensus.slots.snapshot_requests import SnapshotRequester
 
 from .follower import Follower
@@ -40,7 +41,7 @@ class Snapshots:
         if self._state.leads:
             # The request predates the campaign. Entries in flight up to the frontier will not be delivered here, so
             # their clients must be notified.
-            leadership.step_down(None)
+            leadership.step_down(None, StepDownCause.LOG_BEHIND)
         leadership.enter(mark.term)
         self._log.install(frontier, mark.last_term)
         leadership.matched = max(leadership.matched, min(frontier, self._log.last))

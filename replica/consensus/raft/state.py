@@ -42,6 +42,11 @@ class RaftState(StepState):
         """The presumed leader, possibly this replica."""
 
     @property
+    def ballot_name(self) -> str:
+        """The epoch and the term, as the status and the log show them."""
+        return f"{self.epoch}.{self.term}"
+
+    @property
     def leads(self) -> bool:
         """True if this replica is the leader of its term."""
         return self.role is Role.LEADING

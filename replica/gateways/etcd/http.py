@@ -11,6 +11,7 @@ import asyncio
 import ipaddress
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from time import monotonic
 from typing import Any, Final
 
 from prometheus_client import CONTENT_TYPE_LATEST, generate_latest
@@ -170,20 +171,29 @@ class HttpRouter:
     # -------------------------------------------------------------------------------------------------- methods
 
     async def _call(self, method: Method, request: Request, response: Response) -> None:
+        caller, began, unary, status = _caller_of(request), monotonic(), None, Status.CANCELLED
         try:
             requests = list(messages.read(request.body, method.request))
-            caller = _caller_of(request)
             if method.streams:
                 await self._stream(method, requests, caller, response)
-                return
-            message = await self._admission.run_unary(method, requests[0], caller)
-            response.send(200, await self._writer.write(message), JSON)
+            else:
+                unary = requests[0]
+                message = await self._admission.run_unary(method, unary, caller)
+                response.send(200, await self._writer.write(message), JSON)
+            status = Status.OK
         except messages.MalformedRequest as error:
-            response.send(400, _error(str(error), Status.INVALID_ARGUMENT), JSON)
-        except SynodError as error:
-            _fail(response, to_rpc_error(error))
-        except RpcError as error:
-            _fail(response, error)
+            status = Status.INVALID_ARGUMENT
+            response.send(400, _error(str(error), status), JSON)
+        except (RpcError, SynodError) as error:
+            failure = to_rpc_error(error) if isinstance(error, SynodError) else error
+            status = failure.status
+            _fail(response, failure)
+        finally:
+            log, path = self._store.engine.requests, f"/{method.service}/{method.name}"
+            if unary is None:
+                log.record_untimed(path, status)
+            else:
+                log.record_unary(path, unary, caller, began, status)
 
     async def _stream(self, method: Method, requests: list[Any], caller: CallerInfo, response: Response) -> None:
         async def request_stream() -> AsyncIterator[Any]:

@@ -132,7 +132,7 @@ class _UnaryCall:
         self._received = True
         method, link = self._method, self._link
         try:
-            request = self._request = method.request.FromString(data)
+            request = self._request = self._call.request = method.request.FromString(data)
             if method.fast_path is not None:
                 grant = self._grant = self._admission.admit(method, self._call)
                 if not method.fast_path.begin(request, grant, self, link.came_alone(data)):

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Any
 
-from replica.kv.batches import MalformedOperation, unpack
+from replica.kv.batches import MalformedOperation, decode_reads, unpack
 from replica.kv.operations import AnyOperation, DeleteRange, Range, Transaction
 from replica.node.telemetry.lag import describe_keys
 
@@ -33,3 +34,21 @@ def describe_command(payload: bytes) -> str:
         return describe_operations(unpack(payload).operations)
     except MalformedOperation:
         return "a malformed command"
+
+
+def describe_reads(operations: bytes) -> str:
+    """Describe an encoded batch of reads."""
+    try:
+        return describe_operations(decode_reads(operations))
+    except MalformedOperation:
+        return "a malformed read"
+
+
+def describe_message(request: Any) -> str:
+    """Describe a protobuf request by its key or range; an etcd transaction, by its first comparison or operation."""
+    kind, part = type(request).__name__.removesuffix("Request"), request
+    if kind == "Txn":
+        operations = (value for each in (*request.success, *request.failure) for _, value in each.ListFields())
+        part = request.compare[0] if request.compare else next(operations, None)
+    keys = (getattr(part, name, None) for name in ("key", "range_end"))
+    return describe_keys(kind, *(key for key in keys if key and isinstance(key, bytes)))

@@ -117,6 +117,8 @@ class PerKeyWrites(Writes):
         for outcome in outcomes:
             sequence = outcome.sequence
             count, length = in_flight.pop(sequence, (0, 0))
+            if stream.requests is not None:
+                stream.requests.end_write(sequence)
             operations += count
             size += length
             for result in outcome.answers or outcome.results():

@@ -50,6 +50,7 @@ from .backend import Backend
 from .callers import Callers
 from .epoch_pause import EpochPause
 from .reads import Reads
+from .request_log import RequestLog, StreamRequests
 from .session_opener import SessionOpener
 from .stream import ClientStream
 from .stream_access import StreamAccess, verify_session_owner
@@ -85,9 +86,11 @@ class Sessions:
         read_mode: str = "auto",
         callers: Callers | None = None,
         pause: EpochPause | None = None,
+        requests: RequestLog | None = None,
     ) -> None:
         """Without ``callers``, clients have no limits of their own. ``pause`` holds handshakes."""
         self._pause = pause
+        self._requests = requests
         self._backend = backend
         self._watches = watches
         self.callers = callers
@@ -123,6 +126,8 @@ class Sessions:
         stream.credentials, stream.gateway = client, gateway
         if client is None:
             self._access.identify(stream)
+        elif self._requests is not None:
+            stream.requests = StreamRequests(self._requests, client.peer)
         self._streams.add(stream)
         return stream
 
@@ -159,6 +164,8 @@ class Sessions:
         if self.by_session.get(stream.session) is stream:
             del self.by_session[stream.session]
         self.writes.forget(stream)
+        if stream.requests is not None:
+            stream.requests.close()
         stream.drop_answers()
         self._watches.detach(stream)
         if self.callers is not None and stream.caller is not None:
@@ -246,6 +253,8 @@ class Sessions:
         if frame.runs:
             self.writes.receive(stream, frame.runs)
         if frame.reads:
+            if stream.requests is not None:
+                stream.requests.begin_reads(frame.reads)
             self.reads.receive(stream, frame.reads)
         if frame.watches or frame.unwatch:
             for watch in frame.watches:

@@ -20,6 +20,7 @@ from replica.wire.hot import encode_answers
 
 from .access import Credentials, Grant
 from .callers import Caller
+from .request_log import StreamRequests
 
 __all__ = ["ClientStream", "WatchUpdate", "PendingRead"]
 
@@ -101,6 +102,7 @@ class ClientStream:
         "grant",
         "principal",
         "refusal",
+        "requests",
         "session_unverified",
         "ended",
         "follower_reads",
@@ -135,6 +137,8 @@ class ClientStream:
         """The client's limits; None for in-process and peer streams."""
         self.credentials: Credentials | None = None
         """None for in-process and peer streams, which are trusted."""
+        self.requests: StreamRequests | None = None
+        """None for in-process and peer streams, whose requests are not counted."""
         self.gateway = False
         """The client is a replica, whose writes name their own principals."""
         self.grant: Grant | None = None
@@ -212,6 +216,8 @@ class ClientStream:
             if (earlier := self._reservations.get(id_)) is not None:
                 earlier.release()
             self._reservations[id_] = reservation
+        if self.requests is not None:
+            self.requests.end_read(id_)
         self._read_results.append((id_, results))
         self.outgoing_bytes += len(results)
 
@@ -245,11 +251,13 @@ class ClientStream:
 
     def put_rejection(self, rejection: wire.Rejection) -> None:
         """Queue a rejection, to be sent with the end of the stream."""
+        if self.requests is not None:
+            self.requests.on_rejection(rejection)
         self._rejections.append(rejection)
 
     def reject(self, rejection: wire.Rejection) -> None:
         """Send a rejection."""
-        self._rejections.append(rejection)
+        self.put_rejection(rejection)
         self.rejection_bytes += REJECTION_BYTES
         self.wake()
 

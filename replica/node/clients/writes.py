@@ -163,6 +163,8 @@ class Writes:
 
     def _propose(self, stream: ClientStream, commands: list[Command], operations: int) -> None:
         """Propose the commands of one batch, or queue them for the window. Its ``operations`` count as in flight."""
+        if stream.requests is not None:
+            stream.requests.begin_writes(commands)
         stream.in_flight_operations += operations
         self.in_flight_operations += operations
         shedder = self.shedder
@@ -238,6 +240,8 @@ class Writes:
         sent = stream.in_flight.pop(outcome.sequence, None)
         if sent is not None:
             self._subtract(stream, *sent)
+        if stream.requests is not None:
+            stream.requests.end_write(outcome.sequence)
         stream.put_outcome(outcome)
         self._touched.add(stream)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Callable, Coroutine, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, Protocol
 
@@ -12,13 +13,15 @@ from msgspec.structs import replace
 
 from replica.consensus.interface import Reject
 from replica.driver.protocol_driver import ProtocolDriver
-from replica.kv.operations import HOLD_LEASES, AnyOperation, Compact, RaiseFeatureLevel, RevokeLease
+from replica.kv.batches import decode_results
+from replica.kv.operations import HOLD_LEASES, AnyOperation, Compact, LeaseRevoked, RaiseFeatureLevel, RevokeLease
 from replica.kv.retention import Retention, read_retention
 from replica.node.availability import Availability
 from replica.node.config import CompactionPolicy, NodeConfig
 from replica.node.peers.features import FeatureGate
 from replica.node.state import ReplicatedState
 from replica.node.telemetry.logs import Logger
+from replica.node.telemetry.metrics import NodeMetrics
 from replica.system.platforms import now
 
 from .compaction import Compactor
@@ -38,6 +41,7 @@ class Proposer(Protocol):
     availability: Availability
     config: NodeConfig
     log: Logger
+    metrics: NodeMetrics
     features: FeatureGate
     state: ReplicatedState
 
@@ -110,7 +114,14 @@ class LeaderDuties:
         self._engine.log.debug("leases expired", leases=[each.lease for each in expired])
         batch = self._engine.config.batch_max
         for start in range(0, len(expired), batch):
-            self._engine.propose_system(expired[start : start + batch])
+            part = expired[start : start + batch]
+            self._engine.propose_system(part, partial(self._count_expired, len(part)))
+
+    def _count_expired(self, proposed: int, outcome: bytes | Reject) -> None:
+        """Count the revocations that took effect. A renewal or an earlier attempt may have come first."""
+        if isinstance(outcome, bytes):
+            results = decode_results(outcome, proposed)
+            self._engine.metrics.leases_expired += sum(isinstance(result, LeaseRevoked) for result in results)
 
     def set_compaction_policy(self, policy: CompactionPolicy) -> None:
         """Use ``policy`` as the configured one from now on."""

@@ -24,6 +24,7 @@ from replica.node.cluster.links import PeerLinks
 from replica.node.engine import Engine
 from replica.node.persistence.replica_storage import ReplicaStorage
 from replica.node.telemetry.health_state import Check, Problem
+from replica.node.telemetry.waits import Wait
 from replica.transport.security import replica_name
 
 from .certificates import CertificateCheck
@@ -79,6 +80,7 @@ class HealthMonitor:
 
     def _watch(self, stopped: threading.Event) -> None:
         while not stopped.wait(WATCHDOG_S):
+            self._engine.waits.tick(Wait.PAUSED, WATCHDOG_S, WATCHDOG_S / 2)
             self._missed_ticks += 1
             if self._missed_ticks >= BLOCKED_TICKS:
                 self._publish(Problem(Check.SERVING, "the event loop is blocked", True, "event loop"))

@@ -7,7 +7,7 @@ import time
 from math import inf
 from typing import Final
 
-from replica.consensus.interface import PeerReset, ReplicaId, Yield
+from replica.consensus.interface import PeerReset, ReplicaId, Status, Yield
 from replica.node.availability import Condition
 from replica.node.cluster.links import PERSIST_INTERVAL_S, PeerLinks
 from replica.node.cluster.peer_reports import find_serving_peer
@@ -15,6 +15,7 @@ from replica.node.engine import Engine
 from replica.node.persistence.replica_storage import ReplicaStorage
 from replica.node.telemetry.health import HealthService
 from replica.node.telemetry.health_state import Check
+from replica.node.telemetry.waits import Wait
 from replica.wire import typed as wire
 
 from .consistency_check import ConsistencyChecker
@@ -28,6 +29,9 @@ GAUGES_S: Final = 1.0
 """Maximum age of the gauges while readiness and leader are unchanged. Sampling costs as much as hundreds of puts,
 because it counts LMDB pages.
 """
+
+FLUSH_S: Final = 1.0
+"""Interval at which rate-limited log lines are checked."""
 
 PROGRESS_S: Final = 0.25
 """Interval of keep-alives to clients that wait for sliced work, so that they do not fail over."""
@@ -56,7 +60,7 @@ class Housekeeper:
         self._leader: ReplicaId | None = None
         self._seeks_successor = False
         self._metrics_logged_at = self._started_at
-        self._persisted_at = self._progress_at = self._started_at
+        self._persisted_at = self._progress_at = self._flushed_at = self._started_at
         self._unready_since = self._started_at
         self._gauges_taken_at = -inf
 
@@ -69,6 +73,7 @@ class Housekeeper:
         """Poll until cancelled."""
         while True:
             due = time.monotonic() + HOUSEKEEPING_S
+            self._engine.waits.tick(Wait.EVENT_LOOP, HOUSEKEEPING_S, HOUSEKEEPING_S)
             await asyncio.sleep(HOUSEKEEPING_S)
             self._engine.lag.timer_fired(time.monotonic() - due)
             await self.poll()
@@ -85,12 +90,16 @@ class Housekeeper:
             if Condition.RECOVERING in engine.availability:
                 self._disk.finish_forced_recovery()
         await self._update_readiness()
+        if time.monotonic() - self._flushed_at >= FLUSH_S:
+            self._flushed_at = time.monotonic()
+            engine.flush_logs()
         if not engine.started:
             return
         if time.monotonic() - self._persisted_at >= PERSIST_INTERVAL_S:
             self._persisted_at = time.monotonic()
             self._links.persist()
         status = engine.driver.status()
+        self._sample_waits(status)
         if Condition.DRAINED in engine.availability and engine.is_leader() and not self._seeks_successor:
             self._seeks_successor = True
             engine.spawn(self._yield_to_serving_peer())
@@ -100,6 +109,8 @@ class Housekeeper:
             self._gauges_taken_at = -inf
             engine.metrics.leader_changes += 1
             engine.metrics.leaders_seen += status.leader is not None
+            if status.leader is not None:
+                engine.elections.on_leader(is_self=engine.is_leader())
             engine.log.info("leader", leader=status.leader, ballot=status.ballot, role=status.role)
         now = time.monotonic()
         every = engine.config.log.metrics_every_s
@@ -110,6 +121,20 @@ class Housekeeper:
         if logs:
             self._metrics_logged_at = now
             engine.log.info("metrics", **engine.metrics.values())
+
+    def _sample_waits(self, status: Status) -> None:
+        """Charge the last polling interval to what requests are waiting for now."""
+        engine, waits = self._engine, self._engine.waits
+        if self._disk.writer.in_flight:
+            waits.record(Wait.DISK, self._disk.writer.pending_s)
+        if engine.loop.sealed or (status.leader is None and engine.driver.capabilities.routing == "leader"):
+            waits.record(Wait.ELECTION, HOUSEKEEPING_S)
+        elif engine.loop.applier.queue.paused:
+            waits.record(Wait.APPLY, HOUSEKEEPING_S)
+        elif engine.loop.inbox.commands or engine.sessions.writes.shedder.waiting:
+            waits.record(Wait.QUEUE, HOUSEKEEPING_S)
+        elif len(engine.slicer):
+            waits.record(Wait.LARGE_READS, HOUSEKEEPING_S)
 
     async def _update_readiness(self) -> None:
         engine = self._engine

@@ -16,6 +16,7 @@ from replica.node.engine import Engine
 from replica.node.errors import DataDamaged
 from replica.node.startup import describe_differences, open_data, to_node_failure
 from replica.node.state import ReplicatedState, make_state
+from replica.node.telemetry.waits import WAIT_MIN_S, Wait
 from replica.storage.errors import StorageError
 from replica.storage.log.records import ForcedRecovery
 from replica.storage.log.writer import GroupWriter
@@ -87,6 +88,8 @@ class ReplicaStorage:
     def _observe_sync(self, seconds: float) -> None:
         engine = self._engine
         engine.metrics.sync_seconds.observe(seconds)
+        if seconds >= WAIT_MIN_S:
+            engine.waits.record(Wait.DISK, seconds)
         if engine.started:
             engine.driver.disk.sync_s = seconds
 

@@ -30,6 +30,8 @@ class Histogram:
     def fold(self) -> tuple[list[int], float]:
         """Add the buffered observations to the buckets. Return the cumulative counts and the sum."""
         with self._lock:
+            if not self._buffer:
+                return self._counts, self._total
             buffered = sorted(self._buffer)
             del self._buffer[: len(buffered)]
             below = [*map(partial(bisect_right, buffered), self._bounds), len(buffered)]
@@ -47,9 +49,13 @@ class Histogram:
         """The sum of the observations."""
         return self.fold()[1]
 
-    def family(self, name: str, text: str) -> HistogramMetricFamily:
-        """Return the histogram as a Prometheus metric family."""
+    def buckets(self) -> tuple[list[tuple[str, float]], float]:
+        """Return the cumulative count for each bound's label, and the sum."""
         counts, total = self.fold()
         names = [*(repr(float(bound)) for bound in self._bounds), "+Inf"]
-        buckets = [(bound, float(count)) for bound, count in zip(names, counts, strict=True)]
+        return [(bound, float(count)) for bound, count in zip(names, counts, strict=True)], total
+
+    def family(self, name: str, text: str) -> HistogramMetricFamily:
+        """Return the histogram as a Prometheus metric family."""
+        buckets, total = self.buckets()
         return HistogramMetricFamily(name, text, buckets=buckets, sum_value=total)

@@ -15,8 +15,11 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
+from replica.consensus.notices import CampaignCause, StepDownCause
+
 from .health_state import HealthState
 from .histogram import Histogram
+from .request_metrics import RequestMetrics
 from .stages import STAGES, StageTracer
 
 __all__ = ["GAUGES", "NodeMetrics"]
@@ -130,6 +133,10 @@ class NodeMetrics(Collector):
         self.leader_changes = 0
         self.leaders_seen = 0
         """Like `leader_changes`, without the changes to no leader."""
+        self.elections_won = Counter(dict.fromkeys(map(str, CampaignCause), 0))
+        self.step_downs = Counter(dict.fromkeys(map(str, StepDownCause), 0))
+        self.leases_expired = 0
+        self.requests = RequestMetrics()
         self.sessions_opened = 0
         self.sessions_closed_slow = 0
         self.access_denied = 0
@@ -186,6 +193,7 @@ class NodeMetrics(Collector):
             ("protocol_switches", "Protocol switches that this replica has followed.", self.protocol_switches),
             ("scrubs", "Completed checksum verifications of the whole state.", self.scrubs),
             ("leader_changes", "Leader changes observed, including to no leader.", self.leader_changes),
+            ("leases_expired", "Leases that this replica revoked because they had expired.", self.leases_expired),
             ("sessions_attached_ever", "Client streams that completed the handshake.", self.sessions_opened),
             ("access_denied", "Requests denied for their credentials or rights.", self.access_denied),
             ("sessions_closed_slow", "Streams closed because the client read too slowly.", self.sessions_closed_slow),
@@ -223,6 +231,8 @@ class NodeMetrics(Collector):
         for method, number in sorted(self.reads_by_method.items()):
             reads.add_metric([method], float(number))
         yield reads
+        yield from self.requests.collect()
+        yield from self._collect_elections()
         yield from self._collect_health()
         # The sample is stale while the event loop is blocked.
         gauges = {**self.gauges, "ready": not self.health.why_not_ready()} if self.gauges else {}
@@ -235,6 +245,16 @@ class NodeMetrics(Collector):
         for what, number in counters:
             text = f"The protocol-specific counter {what}, as a gauge."
             yield GaugeMetricFamily(f"synod_protocol_{what}", text, value=float(number))
+
+    def _collect_elections(self) -> Iterator[Metric]:
+        for name, text, counts in (
+            ("elections_won", "Leader changes to this replica, by the cause of its campaign.", self.elections_won),
+            ("step_downs", "Leaderships that this replica gave up or lost, by cause.", self.step_downs),
+        ):
+            family = CounterMetricFamily(PREFIX + name, text, labels=["cause"])
+            for cause, count in dict(counts).items():
+                family.add_metric([cause], count)
+            yield family
 
     def _collect_health(self) -> Iterator[Metric]:
         text = "Result of a health check: 0 passes, 1 is a warning, 2 keeps the replica from serving."

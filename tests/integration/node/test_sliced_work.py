@@ -15,7 +15,7 @@ from replica.kv.objects import evaluation
 from replica.kv.operations import DeleteRange, Get, Range, Transaction
 from replica.node import slices
 from replica.node.mainloop import applier
-from replica.node.telemetry import lag
+from replica.node.telemetry import lag, rate_limit
 from replica.rpc import Channel, RpcError, Status
 from replica.wire import typed as wire
 from replica.wire.etcd import rpc_pb2 as pb
@@ -255,7 +255,7 @@ async def test_the_request_that_overran_is_logged_by_its_keys(node, monkeypatch)
         await store.put("secret\nkey", "secret value")
         lines = []
         monkeypatch.setattr(lag, "OVERRUN_S", 0.0)
-        monkeypatch.setattr(lag, "LOG_INTERVAL_S", 0.0)
+        monkeypatch.setattr(rate_limit, "LOG_INTERVAL_S", 0.0)
         monkeypatch.setattr(node.engine.lag._log, "info", lambda _event, **fields: lines.append(fields.get("request")))
         await store.count("secret\n")
         await store.delete_range("secret\n")
