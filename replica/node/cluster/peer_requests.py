@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
 from replica.transport import Unanswered
-
-R = TypeVar("R", bound=msgspec.Struct)
 
 
 class _Kind(msgspec.Struct, frozen=True):
@@ -28,7 +26,7 @@ class PeerRequests:
     def __init__(self) -> None:
         self._handlers: dict[_Kind, tuple[type[msgspec.Struct], Callable[[Any], Awaitable[bytes]]]] = {}
 
-    def add(self, handler: Callable[[R], Awaitable[bytes]], *types: type[R]) -> None:
+    def add(self, handler: Callable[[Any], Awaitable[bytes]], *types: type[msgspec.Struct]) -> None:
         """Pass the requests of ``types`` to ``handler``, which returns the encoded reply or raises `Unanswered`."""
         for each in types:
             kind = _Kind(str(each.__struct_config__.tag), "probes_disk" in each.__struct_fields__)
