@@ -114,8 +114,13 @@ class StreamRequests:
 
     def end_write(self, sequence: int, error: str = "") -> None:
         """Record the outcome of a command, unless it was sent on an earlier stream."""
-        if (entry := self._writes.pop(sequence, None)) is not None:
+        if (entry := self._writes.pop(sequence, None)) is None:
+            return
+        seconds = monotonic() - entry[0]
+        if error or seconds > SLOW_S:
             self._record(WRITE, entry[0], entry[1].payload, error)
+        else:
+            self._log.methods[WRITE].seconds.observe(seconds)
 
     def end_read(self, id_: int, error: str = "") -> None:
         """Record the outcome of a read."""

@@ -25,8 +25,10 @@ from .health_monitor import HealthMonitor
 HOUSEKEEPING_S: Final = 0.1
 """The polling interval."""
 
-IDLE_CHECK_S: Final = 0.5
-"""Interval of the checks of health and disk space while a healthy replica is idle. That saves 8 % of its CPU time."""
+FULL_POLL_S: Final = 0.5
+"""Interval of the polls that check everything. In between, health is checked only if it is in doubt, and disk space
+only after writes. That saves 8 % of an idle cluster's CPU time.
+"""
 
 GAUGES_S: Final = 1.0
 """Maximum age of the gauges while readiness and leader are unchanged. Sampling costs as much as hundreds of puts,
@@ -62,8 +64,9 @@ class Housekeeper:
         self._started_at = time.monotonic()
         self._leader: ReplicaId | None = None
         self._seeks_successor = False
-        self._checked_status: Status | None = None
-        self._checked_at = -inf
+        self._written = (0, 0)
+        """The number of commits and the applied position at the last check of the disk space."""
+        self._full_poll_at = -inf
         self._metrics_logged_at = self._started_at
         self._persisted_at = self._progress_at = self._flushed_at = self._started_at
         self._unready_since = self._started_at
@@ -81,32 +84,31 @@ class Housekeeper:
             self._engine.waits.tick(Wait.EVENT_LOOP, HOUSEKEEPING_S, HOUSEKEEPING_S)
             await asyncio.sleep(HOUSEKEEPING_S)
             self._engine.lag.timer_fired(time.monotonic() - due)
-            await self.poll(checks=self._needs_checks())
+            await self.poll(full=time.monotonic() - self._full_poll_at >= FULL_POLL_S)
 
-    def _needs_checks(self) -> bool:
-        """Return False if the last checks are recent and found nothing, and the replica has not changed since."""
-        engine, now = self._engine, time.monotonic()
-        if not (engine.running and self.ready) or engine.health.problems or engine.availability.reason:
-            return True
-        status = engine.driver.status()
-        if status == self._checked_status and now - self._checked_at < IDLE_CHECK_S and not self._disk.writer.in_flight:
-            return False
-        self._checked_status, self._checked_at = status, now
-        return True
-
-    async def poll(self, *, checks: bool = True) -> None:
-        """Run one round of housekeeping. ``checks`` are those of health and disk space."""
+    def _is_health_in_doubt(self) -> bool:
         engine = self._engine
+        if not (engine.running and self.ready) or engine.health.problems:
+            return True
+        return self._disk.writer.pending_s > HOUSEKEEPING_S or bool(self._links.readiness_problem())
+
+    async def poll(self, *, full: bool = True) -> None:
+        """Run one round of housekeeping."""
+        engine = self._engine
+        if full:
+            self._full_poll_at = time.monotonic()
         engine.sessions.close_unauthorized()
         engine.access.audit_log.flush()
         self._links.peer_sessions.close_unauthorized()
         if engine.running:
-            if checks:
+            written = self._disk.writer.statistics.commits, engine.state.progress
+            if full or written != self._written or not self.ready:
+                self._written = written
                 self._check_disk_space()
             self._report_progress()
             if Condition.RECOVERING in engine.availability:
                 self._disk.finish_forced_recovery()
-        if checks:
+        if full or self._is_health_in_doubt():
             await self._update_readiness()
         if time.monotonic() - self._flushed_at >= FLUSH_S:
             self._flushed_at = time.monotonic()
