@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Callable
 from math import inf
 from typing import Final, TypeAlias
+from zlib import crc32
 
 import msgspec
 
@@ -18,11 +19,22 @@ from replica.consensus.links import LARGE_BYTES, TRANSFER_WAIT_MAX_S
 from replica.consensus.options import COMMAND_BYTES_MAX, COMMAND_OVERHEAD_BYTES, LogOptions
 from replica.consensus.step import StepState
 
-CommandId: TypeAlias = tuple[int, int]
-"""(session, sequence)."""
+CommandId: TypeAlias = tuple[int, int, int]
 
 BACKOFF_FACTOR_MAX: Final = 16
 """The exponential backoff between retries is capped at this multiple of `retransmit_s`."""
+
+
+PROBE_BYTES_MAX: Final = 64 << 10
+"""A larger command is too expensive to repeat without backoff."""
+
+
+def identify(command: Command) -> CommandId:
+    """Return what a command shares only with its retries: its session, sequence number and count.
+
+    Without a session, the payload's checksum replaces the count, because a host need not number such commands.
+    """
+    return command.session, command.sequence, command.count if command.session else crc32(command.payload)
 
 
 class PendingCommand(msgspec.Struct):
@@ -37,6 +49,8 @@ class PendingCommand(msgspec.Struct):
     """The links that it depends on: that to its leader, or all if this replica proposed it."""
     relayed_by: float = 0.0
     """When it would have passed all members in a row, at the pace of its slow first hop."""
+    probes: int = 0
+    """How often `Forwarder.probe` has cut its backoff short."""
 
 
 class Forwarder:
@@ -70,7 +84,7 @@ class Forwarder:
 
     def take(self, command: Command, log: int, bytes_max: float = inf) -> bool:
         """Track a client's command. Reject it definitely and return False if it does not fit."""
-        identity = (command.session, command.sequence)
+        identity = identify(command)
         if identity in self._waiting:
             return True
         if len(command.payload) + COMMAND_OVERHEAD_BYTES > COMMAND_BYTES_MAX:
@@ -87,18 +101,43 @@ class Forwarder:
 
     def refused(self, command: Command) -> None:
         """Retry a command within a heartbeat, because the local log rejected or abandoned it."""
-        waiting = self._waiting.get((command.session, command.sequence))
+        waiting = self._waiting.get(identify(command))
         if waiting is not None:
             waiting.again_at = min(waiting.again_at, self._state.now + self._options.heartbeat_s)
             waiting.peers = ()
 
+    def on_peer_reset(self, peer: ReplicaId) -> None:
+        """End the backoff of the commands that were forwarded over a link which has just been re-established."""
+        for waiting in self._waiting.values():
+            if waiting.peers == (peer,):
+                waiting.again_at, waiting.relayed_by = self._state.now, 0.0
+
+    def probe(self) -> None:
+        """Exempt the oldest command from backoff, to notice when a link stops losing messages without a reset.
+
+        Its delivery ends the others' backoff. Call this before `due`, if the leader recognizes retries.
+        """
+        oldest = next(iter(self._waiting.values()), None)
+        if oldest is None or len(oldest.command.payload) > PROBE_BYTES_MAX:
+            return
+        if oldest.sent_at + self._options.retransmit_s <= self._state.now < oldest.again_at:
+            oldest.again_at = self._state.now
+            oldest.probes += 1
+
+    def _retry_sent_before(self, sent_at: float) -> None:
+        for waiting in self._waiting.values():
+            if waiting.sent_at < sent_at:
+                waiting.again_at = self._state.now
+
     def delivered(self, commands: tuple[Command, ...]) -> None:
         """Stop tracking commands that were delivered locally."""
         for command in commands:
-            waiting = self._waiting.pop((command.session, command.sequence), None)
+            waiting = self._waiting.pop(identify(command), None)
             if waiting is not None:
                 self.operations -= waiting.command.count
                 self._bytes -= len(waiting.command.payload)
+                if waiting.probes > 1:  # at a replica that merely lags, each command may be probed once
+                    self._retry_sent_before(waiting.sent_at)
 
     def due(self) -> dict[int, tuple[Command, ...]]:
         """Return the commands that are due for a retry, by log."""
@@ -134,7 +173,7 @@ class Forwarder:
         chunk: list[Command] = []
         size = 0
         for command in commands:
-            if (waiting := self._waiting.get((command.session, command.sequence))) is not None:
+            if (waiting := self._waiting.get(identify(command))) is not None:
                 waiting.peers = (leader,)
             if chunk and size + len(command.payload) > self._options.chunk_bytes_max:
                 self._state.send(leader, self._message(log, tuple(chunk)))
