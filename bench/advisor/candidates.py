@@ -112,7 +112,7 @@ class Candidate(msgspec.Struct, frozen=True, kw_only=True):
             "Reads are linearizable only while clock drift is bounded": capabilities.local_reads,
             "Any replica that fails pauses all writes": capabilities.local_reads
             or (capabilities.total_order and capabilities.routing != "leader"),
-            "A client whose replica fails moves to another one, and stays there": capabilities.follower_writes,
+            "A follower that fails pauses the writes of its clients": capabilities.follower_writes,
             "Its latency changes with the winner of each election": self.leader_varies,
             "Members cannot be replaced, and the protocol cannot be switched": not capabilities.reconfiguration,
             "It cannot recover from the permanent loss of a quorum": self.spec.by_member

@@ -14,7 +14,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from bench.model.request_latency import MODELLED, RequestLatency, configuration_of
-from replica.client.session.connection import NEARER_SHARE
+from replica.client.session.nearest import NEARER_SHARE
 from replica.client.session.routing import GAIN_MIN_S, LINEARIZABLE_SHARE
 from replica.consensus.membership import quorums_of
 

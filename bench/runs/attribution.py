@@ -20,7 +20,7 @@ reported for directly measured stages.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from statistics import fmean
 from typing import Final
 
@@ -76,7 +76,9 @@ class Observer:
     ``leader`` is the leader at the latest reading, and ``counters`` the protocol's counts in between.
     """
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, unreachable: Container[int] = ()) -> None:
+        self._unreachable = unreachable
+        """The replicas that are known to be down. Reading a silent one would take a timeout."""
         self._cluster = cluster
         self._before: dict[int, Reading] = {}
         self.leader = ""
@@ -111,7 +113,7 @@ class Observer:
         return stages, [*resources, machine]
 
     async def _read(self) -> dict[int, Reading]:
-        entries = list(self._cluster.layout.replicas)
+        entries = [entry for entry in self._cluster.layout.replicas if entry.replica not in self._unreachable]
         reader = read_etcd if self._cluster.layout.system == "etcd" else read
         readings = await asyncio.gather(*(asyncio.to_thread(reader, entry) for entry in entries))
         return {reading.replica: reading for reading in readings if reading is not None}

@@ -107,7 +107,7 @@ class Timeline:
         for fault in faults:
             self._schedule(fault.at_s, lambda fault=fault: self._inject(fault))  # type: ignore[misc]
         self._active: list[_ActiveFault] = []
-        self._unreachable: set[int] = set()
+        self.unreachable: set[int] = set()
         """The replicas that a fault has killed or paused. They get the other faults when they return."""
         self._outdated: set[int] = set()
         """Those of them whose other faults have changed meanwhile."""
@@ -287,7 +287,7 @@ class Timeline:
                         self._send_faults(self._active, [active])
                     raise
                 return
-        self._unreachable.add(active.replica)
+        self.unreachable.add(active.replica)
 
     def _heal_all(self, *, wait: bool) -> None:
         self._heal(list(self._active), wait=wait)
@@ -314,10 +314,10 @@ class Timeline:
                 active.event.error = f"healing failed: {error}"
             else:
                 active.event.until_s = self._now()
-        returned = self._unreachable - {each.replica for each in self._active if each.fault.kind in _ON_PROCESSES}
+        returned = self.unreachable - {each.replica for each in self._active if each.fault.kind in _ON_PROCESSES}
         members = {entry.replica for entry in self._members.layout.replicas}
         outdated = returned & self._outdated & members
-        self._unreachable -= returned
+        self.unreachable -= returned
         self._outdated -= returned
         for replica in sorted({*started, *outdated}):
             try:
@@ -357,8 +357,8 @@ class Timeline:
             else:
                 concerned.add(each.replica)
         problems = []
-        self._outdated |= concerned & self._unreachable
-        for replica in sorted(concerned - self._unreachable):
+        self._outdated |= concerned & self.unreachable
+        for replica in sorted(concerned - self.unreachable):
             try:
                 self._send_faults_to(replica, active)
             except (ClusterError, admin.AdminError) as error:

@@ -58,7 +58,7 @@ async def measure(plan: Plan, target: Target, run: RunResult, *, ceiling: float,
             timeline = make_timeline(plan.experiment.faults, target.cluster)
         elif plan.experiment.faults and isinstance(target, PluginTarget):
             timeline = Timeline(parse_faults(plan.experiment.faults), PluginMembers(target))
-        probe = Probe(target)
+        probe = Probe(target, timeline)
         outputs, window = await generate(stack, plan, target, shaper, timeline=timeline, probe=probe)
         run.faults = target.fault_events() if timeline is None else timeline.events()
         _record_link_warnings(plan, run, shaper)
@@ -113,6 +113,9 @@ async def _set_up_network(plan: Plan, target: Target, run: RunResult) -> Shaper 
     if hosts is None:
         return None
     shaper = Shaper(hosts)
+    if plan.shares_deployment and hosts.layout.places and plan.regions in target.measured_networks:
+        run.network = replace(target.measured_networks[plan.regions])  # in containers, measuring takes seconds
+        return shaper
     if plan.shape.runtime != "process":
         refused = await run_to_completion(hosts.place_clients, plan.regions)
         if refused:
@@ -126,6 +129,8 @@ async def _set_up_network(plan: Plan, target: Target, run: RunResult) -> Shaper 
     run.network.congestion_control = await asyncio.to_thread(hosts.congestion_control)
     if run.network.shaper == "transport" and target.cluster is not None:
         run.network.fallback = "; ".join(note for note in target.cluster.notes if note != MESSAGE_LOSS)
+    if plan.shares_deployment:
+        target.measured_networks[plan.regions] = replace(run.network)
     return shaper
 
 
@@ -289,7 +294,7 @@ def _summarize(plan: Plan, run: RunResult, outputs: list[GeneratorResult], windo
 class Probe:
     """Samples stage times, resource usage and the leader at both ends of the measurement interval."""
 
-    def __init__(self, target: Target) -> None:
+    def __init__(self, target: Target, timeline: Timeline | None = None) -> None:
         self.stages: list[Stage] = []
         self.resources: list[Resources] = []
         self.counters: dict[str, int] = {}
@@ -299,7 +304,7 @@ class Probe:
         self._target = target
         self._observer: Observer | None = None
         if target.cluster is not None:
-            self._observer = Observer(target.cluster)
+            self._observer = Observer(target.cluster, timeline.unreachable if timeline else ())
 
     async def watch(self, window: Window) -> None:
         await asyncio.sleep(max(0.0, window.measured_from - time.monotonic()))

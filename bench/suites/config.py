@@ -297,7 +297,8 @@ class Suite(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     turns: Literal["points", "targets", "deployments"] = "points"
     """Run order within a repetition. ``points`` runs all targets at one point before the next. ``targets`` runs all
     points of one target first, which needs fewer deployments but is less fair on a shared machine. ``deployments``
-    runs all experiments of one target first, on one cluster until a run has injected faults.
+    runs all experiments of one target first, on one cluster until a run has injected faults. In containers, its round
+    trips are then measured only once.
     """
     targets: list[TargetEntry] = []
     """The systems under test."""

@@ -88,6 +88,8 @@ class Target(ABC):
         """Seed of a simulated target; set before it starts."""
         self.faults: Sequence[Mapping[str, object]] = ()
         """The faults of the run that it is deployed for; set before it starts."""
+        self.measured_networks: dict[tuple[str, ...], Network] = {}
+        """The round trips that were measured on this deployment, by the clients' regions."""
         self.credentials = ANONYMOUS
         """For a cluster that the benchmark does not start itself; set before `start`."""
 

@@ -346,7 +346,8 @@ def compose(layout: ClusterLayout) -> str:
                 '    cap_drop: ["ALL"]',
                 *network,
             ]
-            network = [f'    network_mode: "service:network-{replica.replica}"']
+            # Each health check starts an interpreter, which takes the CPU from the relay on a small machine.
+            network = [f'    network_mode: "service:network-{replica.replica}"', '    healthcheck: {"disable": true}']
         lines += [
             f"  replica-{replica.replica}:",
             f"    image: {json.dumps(layout.replica_image)}",

@@ -24,7 +24,6 @@ from replica.client.errors import Closed, MaybeCommitted, SynodError, Unavailabl
 from replica.client.session.batching import LARGE_BATCH
 from replica.client.session.engine import SessionEngine
 from replica.client.session.frames import QUEUE_OPERATIONS_MAX, SlidingDeadline
-from replica.client.session.nearest import NEARER_SHARE as NEARER_SHARE  # noqa: PLC0414 - the advisor imports it
 from replica.client.session.nearest import NearestReplica
 from replica.client.session.pings import Pings
 from replica.client.transport.adapter import as_callback_stream
