@@ -147,6 +147,7 @@ check: $(VENV)/.stamp-dev ## format, lint, types, import rules, generated code, 
 	$(BIN)/mypy -p synod -p replica -p bench -p deploy
 	$(BIN)/lint-imports
 	$(BIN)/python scripts/check_protos.py
+	$(BIN)/python scripts/docs_reference.py --check
 	$(BIN)/python scripts/vocabulary.py
 	$(BIN)/python scripts/complexity.py
 
@@ -169,9 +170,10 @@ screenshots: $(VENV)/.stamp-dev ## retake the pictures of the console and of a r
 	$(BIN)/python scripts/screenshots.py
 
 .PHONY: format
-format: $(VENV)/.stamp-dev ## format the code and repair what can be repaired
+format: $(VENV)/.stamp-dev ## format the code, repair what can be repaired, and regenerate the manual's references
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
+	$(BIN)/python scripts/docs_reference.py
 
 .PHONY: protos
 protos: ## generate replica/wire from protos/

@@ -1,7 +1,10 @@
-"""MkDocs hook that generates the reference pages from the code.
+"""Generates the reference pages from the code.
 
 A page asks for a section with a line such as ``<!-- generate: fields replica.node.config:NodeConfig -->``. The first
 word names a function in `GENERATORS`, and the others are its arguments.
+
+If the line ``<!-- /generate -->`` follows, the text between the two is committed, so that it can be read in a clone.
+This script rewrites that text, or with ``--check`` fails if it is outdated. As a hook of MkDocs, it expands the others.
 """
 
 import ast
@@ -10,33 +13,37 @@ import inspect
 import json
 import pkgutil
 import re
+import sys
 import textwrap
 from collections.abc import Iterator
 from itertools import pairwise
+from pathlib import Path
 from typing import Any, Literal, get_args, get_origin
 
 import click
 import msgspec
-from pymdownx.slugs import slugify
 
 from bench.model.papers import OperationCosts, declarations
 from replica.cli import main
-from replica.consensus.registry import available, find_protocol
+from replica.consensus.registry import BUILT_IN, find_protocol
 from replica.gateways.etcd.metrics import EtcdMetrics
 from replica.node.telemetry.catalog import metric_catalog
 
 DIRECTIVE = re.compile(r"^<!-- generate: (\w+) ?(.*?) -->$", re.MULTILINE)
+COMMITTED = re.compile(rf"{DIRECTIVE.pattern}\n((?:(?!<!-- generate:).*\n)*?)<!-- /generate -->$", re.MULTILINE)
 NAMED_FENCE = re.compile(r"^(```\w+) (\S.*)$", re.MULTILINE)
 
 
 def on_config(config: Any) -> None:
     """Derive heading anchors as GitHub does, so that links work there and on the site."""
+    from pymdownx.slugs import slugify
+
     config.mdx_configs["toc"]["slugify"] = slugify(case="lower")
 
 
 def on_page_markdown(markdown: str, **_: Any) -> str:
     """Expand the directives of one page, and show the file name after a code block's language as its title."""
-    markdown = NAMED_FENCE.sub(r'\1 title="\2"', markdown)
+    markdown = NAMED_FENCE.sub(r'\1 title="\2"', COMMITTED.sub(r"\3", markdown))
     placed_by_hand = set(re.findall(r"^::: .*\n", markdown, re.MULTILINE))
 
     def expand(directive: re.Match[str]) -> str:
@@ -81,7 +88,7 @@ def fields(target: str) -> Iterator[str]:
 def protocols() -> Iterator[str]:
     """Describe each built-in protocol by its package's docstring and its options."""
     described: dict[str, str] = {}
-    for name in available():
+    for name in sorted(BUILT_IN):
         spec = find_protocol(name)
         package = PROTOCOL_PACKAGES.get(name, name)
         yield f"## {name}\n"
@@ -191,3 +198,24 @@ def _default(field: msgspec.structs.FieldInfo) -> str:
         return "required"
     value = field.default_factory() if field.default is msgspec.NODEFAULT else field.default
     return "" if value is None or isinstance(value, msgspec.Struct) else f"`{msgspec.json.encode(value).decode()}`"
+
+
+def _regenerate(section: re.Match[str]) -> str:
+    directive = section[0].partition("\n")[0]
+    text = "\n".join(GENERATORS[section[1]](*section[2].split())).strip()
+    return f"{directive}\n\n{text}\n\n<!-- /generate -->"
+
+
+def update_pages(*, check: bool) -> None:
+    """Rewrite the committed sections. With ``check``, exit at the first page that this would change."""
+    for page in sorted((Path(__file__).parents[1] / "docs").rglob("*.md")):
+        text = page.read_text(encoding="utf-8")
+        if (current := COMMITTED.sub(_regenerate, text)) == text:
+            continue
+        if check:
+            sys.exit(f"{page} differs from the code that it describes: `make format` rewrites it")
+        page.write_text(current, encoding="utf-8")
+
+
+if __name__ == "__main__":
+    update_pages(check="--check" in sys.argv[1:])

@@ -23,6 +23,7 @@ PAGES = sorted(
 FENCE = re.compile(r"^```(\w*)[^\n]*\n(.*?)^```", re.MULTILINE | re.DOTALL)
 LINK = re.compile(r"(?<!!)\[[^\]]*\]\(([^)\s]+)\)")
 GENERATED = re.compile(r"^(<!-- generate:|::: )", re.MULTILINE)  # `make docs` checks the anchors of such pages
+FROM_DOCSTRINGS = re.compile(r"<!-- generate:.*?<!-- /generate -->", re.DOTALL)
 PREFIXES = {"sudo", "time", "exec", "env"}
 SHELL_OPERATORS = {"|", ";", "&&", "||", "&", ">", ">>", "<", "2>", "2>&1"}
 CELL_WORDS_MAX = 30
@@ -163,7 +164,8 @@ def long_cells(text):
 
 def test_no_table_cell_of_the_guides_or_the_reference_is_a_paragraph():
     pages = [page for page in (ROOT / "docs").rglob("*.md") if page.parent.name != "internals"]
-    assert {named(page): cells for page in pages if (cells := long_cells(prose(page)))} == {}
+    written = {named(page): FROM_DOCSTRINGS.sub("", prose(page)) for page in pages}
+    assert {name: cells for name, text in written.items() if (cells := long_cells(text))} == {}
 
 
 def test_long_cells_are_found():

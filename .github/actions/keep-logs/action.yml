@@ -3,10 +3,10 @@ description: Uploads the logs of failed tests' replicas, and the logs in the tes
 runs:
   using: composite
   steps:
-    # As root, because some jobs run their tests as root.
+    # As root, because some jobs run their tests as root. With --tmpfs, pytest's directories are in /dev/shm.
     - run: |
         sudo mkdir -p build/test-logs
-        sudo find /tmp -path '/tmp/pytest-of-*' -type f \( -name log -o -name '*.log' \) -size -20M -print0 |
+        sudo find /tmp /dev/shm -path '*/pytest-of-*' -type f \( -name log -o -name '*.log' \) -size -20M -print0 |
           sudo tar --null --files-from=- --create --gzip --file=build/test-logs/temporary.tar.gz || true
       shell: bash
     - uses: actions/upload-artifact@v7
