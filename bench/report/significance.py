@@ -26,7 +26,7 @@ SINGLE_RUN_TIE_SHARE: Final = 0.1
 
 FLOOR_GAP_MS: Final = 5.0
 FLOOR_GAP_SHARE: Final = 0.2
-"""Two latency floors differ by a network delay if they differ by both of these. A busy machine moves them less."""
+"""Two latency floors must differ by both of these to show a network delay."""
 
 
 class Metric(NamedTuple):
@@ -85,14 +85,16 @@ def _network_explains(one: PointView, other: PointView) -> bool:
     """Return True if the slower point's operations wait for more of the network's delays.
 
     Other programs delay some operations much, and others hardly at all. A round trip delays them all. So it shows in
-    the *floor*, the latency of the fastest operations of each kind in each region.
+    the *floor*, the latency of the fastest operations of each kind in each region. A very busy machine raises the
+    floor too, but by less than it spreads the latencies above it. So the gap must also exceed that spread.
     """
     faster, slower = sorted((one, other), key=lambda point: mean_of(point, MEAN_LATENCY))
     network = slower.usable[0].network
     if network is None or network.shaper == "none" or all(link.declared_ms < FLOOR_GAP_MS for link in network.links):
         return False
     low_ms, high_ms = (mean_of(point, Metric(latency_floor_ms)) for point in (faster, slower))
-    return high_ms - low_ms >= max(FLOOR_GAP_MS, FLOOR_GAP_SHARE * high_ms)
+    spread_ms = mean_of(slower, MEAN_LATENCY) - high_ms
+    return high_ms - low_ms >= max(FLOOR_GAP_MS, FLOOR_GAP_SHARE * high_ms, spread_ms)
 
 
 def _repetitions_differ(one: PointView, other: PointView, metric: Metric, *, paired: bool) -> bool:

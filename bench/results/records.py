@@ -550,9 +550,10 @@ class RunResult(msgspec.Struct, kw_only=True):
 
     @property
     def leader_astray(self) -> bool:
-        """True if the leader was outside the requested region at the start or the end."""
+        """True if the leader was outside the requested region at the start, or left it although none was down."""
         wanted = self.deployment.leader
-        return bool(wanted) and not self.leader == self.leader_at_end == wanted
+        may_move = any(fault.address for fault in self.faults)
+        return bool(wanted) and (self.leader != wanted or (self.leader_at_end != wanted and not may_move))
 
     @property
     def early_faults(self) -> list[FaultEvent]:

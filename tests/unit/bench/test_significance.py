@@ -86,8 +86,8 @@ def test_one_run_shows_a_lead_only_across_its_blocks(slower, start):
 
 @pytest.mark.parametrize(
     ("round_trip_ms", "slower", "leads"),
-    [(0, [60, 70], False), (50, [11, 119], False), (50, [60, 70], True)],
-    ids=["no network", "only some are slower", "all wait a round trip more"],
+    [(0, [60, 70], False), (50, [11, 119], False), (50, [25, 105], False), (50, [60, 70], True)],
+    ids=["no network", "only some are slower", "mostly noise", "all wait a round trip more"],
 )
 def test_on_a_busy_machine_one_run_leads_only_by_the_network(round_trip_ms, slower, leads):
     network = Network(shaper="relay", links=[Link(one="a", other="b", declared_ms=round_trip_ms)])
