@@ -165,6 +165,9 @@ def _configuration(result_set: ResultSet, run: RunResult, parameters: list[str])
 
 def _of_run(result_set: ResultSet, run: RunResult, parameters: list[str]) -> Iterator[Row]:
     head = _configuration(result_set, run, parameters)
+    merged = merged_latencies(run)
+    # The histograms of an open loop hold what was due, and not what ended.
+    operations = merged.get_total_count() if run.summary.unfinished is None else run.summary.operations
     totals: Row = {
         "failed": run.summary.failed,
         "unknown": run.summary.unknown,
@@ -173,12 +176,7 @@ def _of_run(result_set: ResultSet, run: RunResult, parameters: list[str]) -> Ite
         "harness_limited": run.harness_limited,
         "failure": run.failure.reason if run.failure else "",
         "checked": run.verdict.checked,
-        **{
-            f"run_{name}": value
-            for name, value in _metrics(
-                run, run.summary.operations, merged_latencies(run), weighted_latencies(run)
-            ).items()
-        },
+        **{f"run_{name}": value for name, value in _metrics(run, operations, merged, weighted_latencies(run)).items()},
         "failovers": run.summary.failovers,
         "leader_probes": run.summary.leader_probes,
         **_costs(run),

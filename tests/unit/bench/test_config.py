@@ -63,7 +63,8 @@ def test_every_builtin_workload_is_valid_and_has_a_summary(name):
 
 @pytest.mark.heavy
 @pytest.mark.parametrize("name", available_suites())
-def test_every_builtin_suite_is_valid_and_has_a_summary(name):
+def test_every_builtin_suite_is_valid_and_has_a_summary(name, monkeypatch):
+    monkeypatch.setattr("bench.targets.clusters.check_driver", lambda *_, **__: None)  # one suite needs Docker
     suite = load_suite(name)
     assert suite.summary
     assert plan_suite(suite).plans

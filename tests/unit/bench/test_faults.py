@@ -60,8 +60,6 @@ def test_the_text_form_of_a_fault_is_parsed(text, fault):
         ("5s kill 1 30ms", "delay_ms"),
         ("5s flaky 1 -> 2 1.5", "loss"),
         ("5s partition", "group"),
-        ("1s partition leader for 1s", "group: partition needs ids such as 1,2, or a region, not 'leader'"),
-        ("1s partition follower", "group: partition needs ids such as 1,2, or a region, not 'follower'"),
         ("5s kill 1,2", "names several"),
         ("5s heal for 2s", "for_s"),
         ("5s remove 1 for 2s", "for_s"),

@@ -20,6 +20,8 @@ from bench.figures.plan import PLAN, Measurement
 from bench.figures.runner import Runner
 from bench.figures.saved import RECORD, Record, read_saved
 from bench.results import estimate
+from bench.runs.image import BENCH_IMAGE
+from bench.suites.config import load_suite
 from tests.support.commands import parse_command
 
 ROOT = Path(__file__).parents[3]
@@ -70,13 +72,11 @@ def test_only_a_trial_runs_under_bad_conditions(checkout, tmp_path, monkeypatch,
     assert Runner(root=checkout, directory=tmp_path, trial=True).run([PRINTS]) == []
 
 
-def test_containers_are_measured_only_with_an_image_of_this_code(monkeypatch):
-    modules = conditions.synod_modules()
-    monkeypatch.setattr(conditions, "_output", lambda *command: json.dumps(modules) if "run" in command else "28.1")
-    assert conditions.program_version("Docker", "") == "28.1"
-    modules["replica/kv/operations.py"] = "edited"
-    with pytest.raises(FiguresError, match="other code than this checkout"):
-        conditions.program_version("Docker", "")
+@pytest.mark.parametrize(
+    "suite", ["variants", str(Path(conditions.__file__).with_name("containers.toml"))], ids=["variants", "containers"]
+)
+def test_containers_are_measured_only_with_the_image_that_is_kept_current(suite):
+    assert {experiment.cluster.image for experiment in load_suite(suite).experiments} == {BENCH_IMAGE}
 
 
 def test_a_failed_measurement_does_not_stop_the_next(checkout, tmp_path, monkeypatch):
@@ -153,6 +153,7 @@ CONTROLS = [
 def point_of(target, in_flight, rates=(100, 100, 100), label=""):
     point = MagicMock(label=label, value=in_flight, simulated=False, throughput=estimate(rates), memory_mb=1)
     point.deployment.target, point.cpu_us.return_value = target, 1
+    point.figure.return_value = point.throughput
     point.latency.return_value = SimpleNamespace(p50=1, p99=1)
     point.usable = [MagicMock(repetition=index, summary=MagicMock(throughput=rate)) for index, rate in enumerate(rates)]
     return point

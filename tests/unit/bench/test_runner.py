@@ -176,7 +176,7 @@ async def test_a_probe_that_outlasts_the_load_is_awaited(tmp_path, monkeypatch):
             return []
 
     monkeypatch.setattr("bench.runs.single_run.GeneratorPool", FakePool)
-    monkeypatch.setattr("bench.runs.single_run.Observer", lambda _: SlowProbe())
+    monkeypatch.setattr("bench.runs.single_run.Observer", lambda *_: SlowProbe())
     plan = a_runner(tmp_path, {})._plans[0]
     target: Any = SimpleNamespace(
         simulated=False,

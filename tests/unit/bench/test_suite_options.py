@@ -20,6 +20,7 @@ def bench(monkeypatch, tmp_path):
     """Return a function that gives the suite that a command would run, or else its error message."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr("bench.targets.etcd.installed_version", lambda: "3.5")
+    monkeypatch.setattr(cli, "prepare_image", lambda *_: None)
 
     def invoke(command):
         suites = []
