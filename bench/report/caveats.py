@@ -9,7 +9,7 @@ from bench.results import ResultSet, RunResult
 
 def caveats_by_run(result_set: ResultSet) -> dict[str, list[str]]:
     """Return the caveats of each run, by its id. They are those of its point, and so cover all its repetitions."""
-    caveats = {}
+    caveats: dict[str, list[str]] = {}
     for view in experiments_of(result_set):
         unsaturated = view.unsaturated
         for point in view.points:

@@ -129,8 +129,8 @@ def _experiment(figure: StudyFigure, setting: Setting, options: StudyOptions) ->
     table["name"] = experiment_name(figure.name, setting.name)
     table["title"] = figure.title if setting.name == BASE else f"{figure.title}: {setting.description}"
     table["load"] = {**table["load"], **setting.load}
-    if table["load"]["loop"] == "closed":  # the setting may have replaced the figure's open loop
-        del table["load"]["rate"], table["load"]["arrivals"]
+    if setting.load.get("loop") == "closed":  # it replaces the figure's open loop
+        table["load"] = {name: value for name, value in table["load"].items() if name not in {"rate", "arrivals"}}
     table["changes"] = {**table.get("changes", {}), **setting.changes}
     table["cluster"] = {name: value for name, value in table.get("cluster", {}).items() if name != "options"}
     table["fresh"] = True  # makes each run independent of earlier ones
