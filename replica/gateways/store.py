@@ -16,7 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final, Protocol, TypeVar
 
-from replica.client.errors import Compacted, Importing, Refused, SynodError, Unavailable, Unsupported
+from replica.client.errors import Closed, Compacted, Importing, Refused, SynodError, Unavailable, Unsupported
 from replica.client.session.connection import Connection, Waiter
 from replica.consensus.interface import Configuration
 from replica.kv.history import History
@@ -81,12 +81,14 @@ class Store:
         """The highest revision reported to a client here. The leader may respond before this replica applies it."""
         self._port = MemberPort(engine, peers)
         self._connection: Connection | None = None
+        self._closed = False
         self._direct_put = DirectPut(engine, self._submit_for, REQUEST_TIMEOUT_S)
         self._rounds = ReadRounds(engine, lambda: self.history, self._read_for, REQUEST_TIMEOUT_S)
         self._barrier = ReadBarrier(self._rounds.start, lambda: self.history, REQUEST_TIMEOUT_S, self._check_import)
 
     async def close(self) -> None:
         """Fail waiting reads and close the session."""
+        self._closed = True
         self._barrier.close()
         self._rounds.close()
         connection, self._connection = self._connection, None
@@ -106,7 +108,7 @@ class Store:
 
     def check(self) -> None:
         """Raise `SynodError` if this replica cannot serve requests."""
-        if problem := self.engine.availability.reason:
+        if problem := self.engine.availability.fault:
             raise Unavailable(problem)
         if self.engine.state.ordered is None:
             _ = self.history
@@ -257,5 +259,7 @@ class Store:
     def _connected(self) -> Connection:
         if self._connection is None:
             self.check()
+            if self._closed:
+                raise Closed("the replica has stopped")
             self._connection = Connection(self._port, cluster=self.engine.config.cluster)
         return self._connection

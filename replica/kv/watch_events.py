@@ -57,7 +57,7 @@ def event_bytes(event: WatchEvent) -> int:
     return size if event.previous is None else size + EVENT_BYTES + len(event.previous.key) + len(event.previous.value)
 
 
-class WatchCursor(msgspec.Struct, frozen=True):
+class WatchCursor(msgspec.Struct, frozen=True, order=True):
     """A watch's progress: all revisions up to ``after``, and the first ``writes`` writes of the next one."""
 
     after: int
@@ -85,11 +85,25 @@ def read_watch_page(
     only if that revision alone exceeds a limit. A single event may have any size.
     """
     writes, reached, skipped = history.changes_page(place.after, place.writes, until, writes_max)
+    return build_watch_page(history, selection, place, writes, WatchCursor(reached, skipped), bytes_max=bytes_max)
+
+
+def build_watch_page(
+    history: History,
+    selection: WatchFilter,
+    place: WatchCursor,
+    writes: list[tuple[int, bytes]],
+    end: WatchCursor,
+    *,
+    bytes_max: int,
+) -> WatchPage:
+    """Return the page for the ``writes`` from ``place`` to ``end``. They may omit revisions without a watched key."""
     batches: list[WatchBatch] = []
-    complete, size = place.after, 0
+    size = 0
     read_max = history.meter.bytes + _READ_PER_SENT * READ_CHUNK_BYTES
     for revision, group in groupby(writes, key=itemgetter(0)):
         before = place.writes if revision == place.after + 1 else 0
+        complete = revision - 1
         events: list[WatchEvent] = []
         for index, (_, key) in enumerate(group, before):
             if not selection.holds(key):
@@ -105,7 +119,6 @@ def read_watch_page(
                     )
             if event is not None:
                 events.append(event)
-        if events or (before and not skipped):  # the end of a partial revision is reported even without events
+        if events or (before and not end.writes):  # the end of a partial revision is reported even without events
             batches.append(WatchBatch(revision, tuple(events)))
-        complete = revision
-    return WatchPage(WatchCursor(reached, skipped), batches)
+    return WatchPage(end, batches)

@@ -22,7 +22,7 @@ class Condition(Enum):
     RECOVERING = "the cluster was recovered without its majority, and its new history has not started yet"
     DRAINED = "the replica is drained: use another"
     ISOLATED = "the replica is out of contact with the cluster"
-    """Not ready for a while. Unlike the others, this only ends watches and requests that require a leader."""
+    """Not ready for a while, apart from a drain. This only ends watches and requests that require a leader."""
 
 
 class SpaceRefusal(msgspec.Struct, frozen=True):
@@ -40,6 +40,10 @@ class Availability:
         self._messages: dict[Condition, str] = {}
         self.reason = ""
         """The message for clients while the replica is unavailable; empty while it is available."""
+        self.fault = ""
+        """Like ``reason``, but empty while the replica is only drained or stopping. Its state is then still current,
+        so it serves the clients that it cannot redirect: those of a gateway.
+        """
         self.space: SpaceGuard | None = None
         """Tracks free space, once a data directory is open."""
         self.quorum_has_space = False
@@ -66,8 +70,14 @@ class Availability:
             self._update()
 
     def _update(self) -> None:
-        blocking = (each for each in Condition if each in self._messages and each is not Condition.ISOLATED)
+        blocking = [each for each in Condition if each in self._messages and each is not Condition.ISOLATED]
         self.reason = next(map(self.message, blocking), "")
+        self.fault = "" if set(blocking) <= {Condition.DRAINED, Condition.STOPPING} else self.reason
+
+    @property
+    def watch_problem(self) -> str:
+        """Why a watch would not receive new events here; empty if it would."""
+        return self.fault or self.message(Condition.ISOLATED)
 
     @property
     def replicating(self) -> bool:

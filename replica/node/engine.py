@@ -353,7 +353,7 @@ class Engine:
             machine.history.meter.take()
 
     def _watch_refusal(self) -> tuple[wire.Code, str] | None:
-        if problem := self.availability.reason or self.availability.message(Condition.ISOLATED):
+        if problem := self.availability.watch_problem:
             return wire.Code.UNAVAILABLE, problem
         if self.state.ordered is None:
             protocol = self.driver.spec.name

@@ -237,15 +237,18 @@ class Replica:
         if Condition.STOPPING in engine.availability:
             return
         engine.availability.set(Condition.STOPPING)
+        # etcd's clients do not retry a write that fails. So they are sent away first, and the gateway closes last.
+        if self._server is not None:
+            self._server.shut_down()
         if engine.running:
             await self._transfer_leadership()
+        engine.sessions.close_all(wire.Code.UNAVAILABLE, Condition.STOPPING.value)
+        if self._server is not None:
+            await self._server.stop(STOP_GRACE_S)
         if self._gateway is not None:
             await self._gateway.close()
         if self._auth_client is not None:
             await self._auth_client.close()
-        engine.sessions.close_all(wire.Code.UNAVAILABLE, Condition.STOPPING.value)
-        if self._server is not None:
-            await self._server.stop(STOP_GRACE_S)
         await engine.cancel_tasks()
         await engine.access.passwords.close()
         self._single_sign_on.close()

@@ -227,21 +227,25 @@ class Server:
 
     # --------------------------------------------------------------------------------------------------------- stopping
 
-    async def stop(self, grace: float | None = None) -> None:
-        """Stop accepting calls, give running ones ``grace`` seconds to finish, and close all connections.
-
-        When this returns, no socket is left.
-        """
+    def shut_down(self) -> None:
+        """Stop listening, and ask the clients to send new calls elsewhere (GOAWAY). Running calls continue."""
         loop = asyncio.get_running_loop()
         for listener in self._listeners:
             loop.remove_reader(listener)
             listener.close()
         self._listeners.clear()
-        handshakes = list(self._handshakes)
-        for task in handshakes:
+        for task in self._handshakes:
             task.cancel()
         for link in list(self._links):
             link.connection.shut_down()
+
+    async def stop(self, grace: float | None = None) -> None:
+        """Stop accepting calls, give running ones ``grace`` seconds to finish, and close all connections.
+
+        When this returns, no socket is left.
+        """
+        handshakes = list(self._handshakes)
+        self.shut_down()
         if self._links and grace:
             await asyncio.wait([link.lost for link in self._links], timeout=grace)
         for link in list(self._links):

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import aclosing, closing, suppress
+from contextlib import aclosing, suppress
 from typing import Any, Final
 
-from replica.client.errors import SynodError, Unauthenticated
-from replica.gateways.authorizer import Authorizer, to_client_error
+from replica.client.errors import SynodError, Unauthenticated, Unavailable
+from replica.gateways.authorizer import to_client_error
 from replica.gateways.store import Store
 from replica.node.availability import Condition
 from replica.node.clients.access import AccessDenied, Grant, TooManyAttempts
@@ -21,6 +21,7 @@ from replica.transport.security import common_name
 
 from . import errors
 from .services import Caller, Method
+from .stream_guards import StreamGuards
 
 REQUIRE_LEADER: Final = ("hasleader", "true")
 """Metadata with which a client asks to fail fast if there is no leader, so that it can try another replica."""
@@ -30,6 +31,9 @@ TOKEN_FIELDS: Final = frozenset({"token", "authorization"})
 
 TOKEN_CHECK_INTERVAL_S: Final = 1.0
 """How often the caller of an idle stream is revalidated."""
+
+REOPEN_INTERVAL_S: Final = 0.5
+"""A stream that cannot be served ends no sooner than this after it began, because clients reopen it at once."""
 
 RATE_LIMIT_POLL_S: Final = 0.05
 """How often a throttled stream rechecks its rate limit."""
@@ -41,6 +45,7 @@ class AdmissionController:
     def __init__(self, store: Store) -> None:
         self._store = store
         self._access = store.engine.access
+        self._guards = StreamGuards(store.engine, store.authorizer, TOKEN_CHECK_INTERVAL_S)
         self._recent: tuple[object, object, Grant | None] = None, None, None
         """The last caller's metadata, certificate and grant. Calls with the same headers share their metadata."""
 
@@ -111,6 +116,8 @@ class AdmissionController:
         callers = self._store.engine.sessions.callers
         streams_max = self._store.engine.config.limits.client_streams_max
         client = None
+        loop = asyncio.get_running_loop()
+        began = loop.time()
         try:
             self._check_available(caller)
             try:
@@ -127,56 +134,24 @@ class AdmissionController:
                     raise RpcError(Status.RESOURCE_EXHAUSTED, problem)
             if method.writes and method.takes_stream:
                 request = self._throttle(request, caller, grant)
-            with closing(_StreamGuard(self._store.authorizer, grant)) as guard:
+            with self._guards.open(grant, needs_leader=REQUIRE_LEADER in caller.metadata) as guard:
                 async with aclosing(method.handler(request, grant)) as responses:
-                    while (message := await guard.next(responses)) is not None:
+                    async for message in responses:
+                        guard.check()
+                        guard.idle = False
                         yield message
+                        guard.idle = True
+        except Unavailable as error:
+            # etcd's Go client closes a watch for good after "no leader", and resumes it after any other text.
+            if REQUIRE_LEADER in caller.metadata:
+                raise errors.NO_LEADER.error() from None
+            await asyncio.sleep(began + REOPEN_INTERVAL_S - loop.time())
+            raise RpcError(Status.UNAVAILABLE, f"synod: {error.reason}") from None
         except SynodError as error:
             raise errors.to_rpc_error(error) from None
         finally:
             if callers is not None and client is not None:
                 callers.leave(client)
-
-
-class _StreamGuard:
-    """Revalidates a stream's caller before each response, and periodically while the stream is idle."""
-
-    def __init__(self, authorizer: Authorizer, grant: Grant | None) -> None:
-        self._authorizer = authorizer
-        self._grant = grant
-        self._denial: SynodError | None = None
-        self._waiting: asyncio.Timeout | None = None
-        self._loop = asyncio.get_running_loop()
-        self._timer = self._loop.call_later(TOKEN_CHECK_INTERVAL_S, self._poll)
-
-    async def next(self, responses: AsyncIterator[Any]) -> Any:
-        """Return the next response, or None at the end. Raises `SynodError`."""
-        try:
-            async with asyncio.timeout(None) as self._waiting:
-                message = await anext(responses, None)
-        except TimeoutError as error:
-            raise self._denial or error from None
-        finally:
-            self._waiting = None
-        self._check()
-        return message
-
-    def close(self) -> None:
-        """Stop the periodic check."""
-        self._timer.cancel()
-
-    def _check(self) -> None:
-        self._authorizer.check_contact()
-        self._grant = self._authorizer.refresh(self._grant) or self._grant
-
-    def _poll(self) -> None:
-        self._timer = self._loop.call_later(TOKEN_CHECK_INTERVAL_S, self._poll)
-        if self._waiting is not None and self._denial is None:
-            try:
-                self._check()
-            except SynodError as error:
-                self._denial = error
-                self._waiting.reschedule(0)
 
 
 def _token_of(caller: Caller) -> str:

@@ -71,19 +71,25 @@ class LeaseService:
     ) -> AsyncIterator[pb.LeaseKeepAliveResponse]:
         """Renew a lease for each request. Responses are in request order."""
         await self._store.authorizer.precheck(grant, [kv.KeepAlive(0)])
-        in_flight: asyncio.Queue[tuple[int, asyncio.Future[Any]] | None] = asyncio.Queue(RENEWALS_MAX)
+        in_flight: asyncio.Queue[tuple[int, asyncio.Future[Any]] | None] = asyncio.Queue()
+        capacity = asyncio.Semaphore(RENEWALS_MAX)
 
         async def submit_renewals() -> None:
-            async for request in requests:
-                renewed = self._store.write(kv.KeepAlive(max(0, request.ID)), self._store.authorizer.refresh(grant))
-                renewed.add_done_callback(retrieve_exception)
-                await in_flight.put((request.ID, renewed))
-            await in_flight.put(None)
+            try:
+                async for request in requests:
+                    await capacity.acquire()
+                    current = self._store.authorizer.refresh(grant)
+                    renewed = self._store.write(kv.KeepAlive(max(0, request.ID)), current)
+                    renewed.add_done_callback(retrieve_exception)
+                    in_flight.put_nowait((request.ID, renewed))
+            finally:
+                in_flight.put_nowait(None)
 
         submitter = asyncio.create_task(submit_renewals())
         submitter.add_done_callback(retrieve_exception)
         try:
-            while (renewal := await _next_renewal(in_flight, submitter)) is not None:
+            while (renewal := await in_flight.get()) is not None:
+                capacity.release()
                 lease, renewed = renewal
                 try:
                     result = await renewed
@@ -93,6 +99,7 @@ class LeaseService:
                     yield pb.LeaseKeepAliveResponse(
                         header=self._headers.at(result.revision), ID=lease, TTL=result.ttl_ms // 1000
                     )
+            await submitter  # raises an error of the request stream
         finally:
             submitter.cancel()
             await asyncio.wait([submitter])
@@ -155,17 +162,3 @@ async def grant_random_id(store: Store, ttl_ms: int, grant: Grant | None) -> kv.
         except LeaseExists:
             continue
         return granted
-
-
-async def _next_renewal(
-    in_flight: asyncio.Queue[tuple[int, asyncio.Future[Any]] | None], submitter: asyncio.Task[None]
-) -> tuple[int, asyncio.Future[Any]] | None:
-    """Return the next renewal, or None at the end. Re-raises an error of the request stream."""
-    pending = asyncio.ensure_future(in_flight.get())
-    try:
-        await asyncio.wait([pending, submitter], return_when=asyncio.FIRST_COMPLETED)
-        if not pending.done() and submitter.done() and in_flight.empty():
-            submitter.result()
-        return await pending
-    finally:
-        pending.cancel()

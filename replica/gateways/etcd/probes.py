@@ -81,7 +81,7 @@ class Probes:
             self._store.check()
         except SynodError as error:
             return error.reason
-        return ""
+        return self._store.engine.availability.reason  # a drained replica serves, but load balancers must avoid it
 
     def _local_fault(self) -> str:
         """Return the blocking health problems, except for a missing leader: as in etcd, a probe waits for one."""

@@ -12,6 +12,7 @@ from typing import NamedTuple
 from replica.gateways.store import Store
 from replica.kv import operations as kv
 from replica.kv.operations import KeyValue, prefix_end
+from replica.node.availability import Condition
 from replica.node.clients.access import SYSTEM_GRANT, Grant
 from replica.wire.etcd import rpc_pb2 as pb
 
@@ -100,6 +101,8 @@ class WaitQueues:
 
     def _leave(self, entry: QueueEntry) -> None:
         """Delete the entry in the background. If that fails, it expires with its lease."""
+        if Condition.STOPPING in self._store.engine.availability:
+            return  # the client repeats its call at another replica, where the entry keeps its place
         self._store.write(kv.Delete(entry.key), SYSTEM_GRANT).add_done_callback(retrieve_exception)
 
     async def _wait_deleted(self, key: bytes, after: int) -> None:

@@ -17,15 +17,16 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterator
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
-from replica.client.errors import PermissionDenied
+from replica.client.errors import PermissionDenied, Unavailable
 from replica.gateways.store import Store
 from replica.kv.operations import KeyValue, Range, WatchBatch, WatchEvent
 from replica.node.clients.access import Grant
-from replica.node.clients.stream import ClientStream
+from replica.node.clients.stream import ClientStream, WatchUpdate
+from replica.node.clients.wake_queue import BYTES_PER_MESSAGE
 from replica.rpc import RpcError
 from replica.wire import typed as wire
 from replica.wire.etcd import kv_pb2
@@ -34,6 +35,7 @@ from replica.wire.etcd import rpc_pb2 as pb
 from . import errors
 from .headers import Headers
 from .ranges import END, Interval, from_etcd_revision, interval_of, to_etcd_kv, to_etcd_revision
+from .responses import varint
 from .services import Method, SerializedMessage, retrieve_exception
 
 SERVICE: Final = "etcdserverpb.Watch"
@@ -41,14 +43,20 @@ SERVICE: Final = "etcdserverpb.Watch"
 NO_WATCH: Final = -1
 """The watch id of responses that concern no watch, or all of them."""
 
-RESPONSES_MAX: Final = 1024
+RESPONSES_MAX: Final = 128
 """With this many responses queued, a stream stops reading requests."""
 
-EVENTS_PER_ITERATION: Final = 256
-"""After converting so many events, a stream lets the event loop run."""
+MESSAGES_PER_ITERATION: Final = 256
+"""After so many small responses or converted events in a row, a stream lets the event loop run."""
 
 PROGRESS_POLL_S: Final = 0.005
 """While a progress request is pending, how often to check whether all watches have caught up."""
+
+_WATCH_ID_TAG: Final = b"\x10"
+_CREATED: Final = pb.WatchResponse(created=True).SerializeToString()
+_FRAGMENT: Final = pb.WatchResponse(fragment=True).SerializeToString()
+
+_NO_UPDATE: Final = WatchUpdate((), 0)
 
 _decode: Final = msgspec.msgpack.Decoder(list[WatchBatch]).decode
 
@@ -105,12 +113,23 @@ class WatchService:
         )
 
 
+class _Events(NamedTuple):
+    """An update's events as encoded fields of a response. Fields concatenate, so all watches can share them."""
+
+    header: bytes
+    """Empty if there is nothing to send yet."""
+    events: bytes
+    held: bytes
+    """The events of a revision that continues in the next update, for a client that does not accept fragments."""
+
+
 class _Watch:
     """One watch of a stream."""
 
-    __slots__ = ("fragment", "mid_fragment", "partial", "progress", "spec")
+    __slots__ = ("encoded_id", "fragment", "mid_fragment", "partial", "progress", "spec")
 
-    def __init__(self, spec: wire.Watch, request: pb.WatchCreateRequest) -> None:
+    def __init__(self, id_: int, spec: wire.Watch, request: pb.WatchCreateRequest) -> None:
+        self.encoded_id = _WATCH_ID_TAG + varint(id_ % (1 << 64))
         self.spec = spec
         self.progress = request.progress_notify
         self.fragment = request.fragment
@@ -137,10 +156,12 @@ class _WatchStream:
         self._last_internal_id = 0
         self._next_id = 0
         self._responses: deque[pb.WatchResponse | SerializedMessage] = deque()
-        self._updates: deque[wire.WatchNews] = deque()
-        """Updates taken from the client stream that are not converted yet."""
-        self._converted = 0
-        self._wakeup = asyncio.Event()
+        self._update = _NO_UPDATE
+        self._recipients: list[int] = []
+        """The watches that have yet to receive that update, last first. Each response is built when it can be sent."""
+        self._spent = 0
+        self._wakeup: asyncio.Future[None] | None = None
+        self._loop = asyncio.get_running_loop()
         self._has_capacity = asyncio.Event()
         self._progress_due: int | None = None
         """The least revision that a requested progress notification reports."""
@@ -152,7 +173,8 @@ class _WatchStream:
 
     def wake(self, _task: object = None) -> None:
         """Wake `next`, which may have a response to send."""
-        self._wakeup.set()
+        if self._wakeup is not None and not self._wakeup.done():
+            self._wakeup.set_result(None)
 
     # --------------------------------------------------------------------------------------------------------- requests
 
@@ -172,6 +194,8 @@ class _WatchStream:
             self.wake()
 
     async def _create(self, request: pb.WatchCreateRequest) -> None:
+        if unavailable := self._store.engine.availability.watch_problem:
+            raise Unavailable(unavailable)
         await self._store.wait_for_acknowledged()
         id_, problem = request.watch_id, ""
         interval = interval_of(request.key or END, request.range_end)
@@ -180,7 +204,7 @@ class _WatchStream:
         elif id_ and id_ in self._watches:
             problem = "mvcc: duplicate watch ID provided on the WatchStream"
         elif len(self._watches) >= self._store.engine.config.limits.session_watches_max:
-            problem = f"synod: this stream has {len(self._watches)} watches already"
+            problem = f"synod: this stream has {len(self._watches)} watches already (limits.session_watches_max)"
         elif not await self._permits(interval):
             problem = _DENIED
         if problem:
@@ -191,7 +215,6 @@ class _WatchStream:
                 self._next_id += 1
             id_ = self._next_id
             self._next_id += 1
-        self._respond(id_, created=True)
         filters = pb.WatchCreateRequest
         first, last = interval.bounds()
         history = self._store.history
@@ -201,6 +224,7 @@ class _WatchStream:
         self._last_internal_id += 1
         self._ids[self._last_internal_id] = id_
         watch = self._watches[id_] = _Watch(
+            id_,
             wire.Watch(
                 id=self._last_internal_id,
                 first=first,
@@ -212,10 +236,12 @@ class _WatchStream:
             ),
             request,
         )
+        created = self._headers.encode(history.revision) + watch.encoded_id + _CREATED
+        self._responses.append(SerializedMessage(pb.WatchResponse, created))
         if request.start_revision and max(0, from_etcd_revision(request.start_revision)) < history.compacted:
             self._end(id_, compacted=True)
         elif not (watch.spec.no_puts and watch.spec.no_deletes) and not interval.empty:  # else it has no events
-            self._source.open(self._client_stream, watch.spec, from_compacted=True)
+            self._source.open(self._client_stream, watch.spec, from_compacted=True, progress=watch.progress)
 
     async def _request_progress(self) -> None:
         """Schedule a progress notification to follow the events up to the current revision."""
@@ -267,15 +293,15 @@ class _WatchStream:
     async def next(self, reader: asyncio.Task[None]) -> pb.WatchResponse | SerializedMessage | None:
         """Return the next response, or None at the end of the stream. Re-raises an error of the request stream."""
         while not self._responses:
-            self._wakeup.clear()
-            if not self._updates and (frame := self._client_stream.take()) is not None:
-                self._updates += frame.watch_news
-            if self._updates:
+            if self._spent >= MESSAGES_PER_ITERATION:
+                self._spent = 0
+                await asyncio.sleep(0)
+                continue
+            if not self._recipients and (update := self._client_stream.take_watch_update()) is not None:
+                self._update, self._recipients = update, list(update.ids[::-1])
+            if self._recipients:
                 self._cancel_denied()
-                self._handle_update(self._updates.popleft())
-                if self._converted >= EVENTS_PER_ITERATION:
-                    self._converted = 0
-                    await asyncio.sleep(0)
+                self._handle_update(self._recipients.pop(), self._update)
                 continue
             if self._queue_progress():
                 continue
@@ -283,12 +309,14 @@ class _WatchStream:
                 reader.result()
                 if not self._watches:
                     return None  # a half-closed stream stays open while it has watches
+            self._update, self._spent = _NO_UPDATE, 0
+            self._wakeup = self._loop.create_future()
             if self._progress_due is None:
-                await self._wakeup.wait()
+                await self._wakeup
             else:
                 with suppress(TimeoutError):
                     async with asyncio.timeout(PROGRESS_POLL_S):
-                        await self._wakeup.wait()
+                        await self._wakeup
         self._has_capacity.set()
         return self._responses.popleft()
 
@@ -308,41 +336,43 @@ class _WatchStream:
         self._responses.append(pb.WatchResponse(header=self._headers.at(revision), watch_id=NO_WATCH))
         return True
 
-    def _handle_update(self, update: wire.WatchNews) -> None:
-        for internal_id in update.ids:
-            id_ = self._ids.get(internal_id)
-            if id_ is None:
-                continue  # it was cancelled meanwhile
-            watch = self._watches[id_]
-            if update.batches:
-                self._queue_events(id_, watch, _decode(update.batches), partial=update.partial)
-            elif update.HasField("ended"):
-                self._handle_ended(id_, watch, update.ended)
-            elif update.progress and watch.progress:
-                self._responses.append(pb.WatchResponse(header=self._headers.at(update.progress), watch_id=id_))
+    def _handle_update(self, internal_id: int, update: WatchUpdate) -> None:
+        self._spent += 1
+        id_ = self._ids.get(internal_id)
+        if id_ is None:
+            return  # it was cancelled meanwhile
+        watch = self._watches[id_]
+        if update.batches:
+            self._queue_events(watch, update)
+        elif update.end is not None:
+            self._handle_ended(id_, watch, update.end)
+        elif update.progress:
+            self._responses.append(pb.WatchResponse(header=self._headers.at(update.progress), watch_id=id_))
 
-    def _queue_events(self, id_: int, watch: _Watch, batches: list[WatchBatch], *, partial: bool) -> None:
-        """Queue events for a watch. With ``partial``, the last batch continues in the next update."""
-        held = batches.pop() if partial and not watch.fragment else None
-        if batches:
-            parts, watch.partial = watch.partial, []
-            if events := self._encode(batches):
-                parts.append(events)
-            if parts or watch.mid_fragment:
-                watch.mid_fragment = partial and watch.fragment
-                head = pb.WatchResponse(
-                    header=self._headers.at(batches[-1].revision), watch_id=id_, fragment=watch.mid_fragment
-                )
-                self._responses.append(
-                    SerializedMessage(pb.WatchResponse, b"".join((head.SerializeToString(), *parts)))
-                )
-        if held is not None and held.events:
-            watch.partial.append(self._encode([held]))
+    def _queue_events(self, watch: _Watch, update: WatchUpdate) -> None:
+        hold_last = update.partial and not watch.fragment
+        assert update.conversions is not None
+        if hold_last not in update.conversions:
+            update.conversions[hold_last] = self._convert(_decode(update.batches), hold_last=hold_last)
+        header, events, held = update.conversions[hold_last]
+        if header and (events or watch.partial or watch.mid_fragment):
+            watch.mid_fragment = update.partial and watch.fragment
+            fragment = _FRAGMENT if watch.mid_fragment else b""
+            data = b"".join((header, watch.encoded_id, fragment, *watch.partial, events))
+            watch.partial.clear()
+            self._spent += len(data) // BYTES_PER_MESSAGE
+            self._responses.append(SerializedMessage(pb.WatchResponse, data))
+        if held:
+            watch.partial.append(held)
+
+    def _convert(self, batches: list[WatchBatch], *, hold_last: bool) -> _Events:
+        held = self._encode([batches.pop()]) if hold_last else b""
+        header = self._headers.encode(batches[-1].revision) if batches else b""
+        return _Events(header, self._encode(batches), held)
 
     def _encode(self, batches: list[WatchBatch]) -> bytes:
-        """Encode events as response fields. Fields concatenate, so a large revision is encoded in parts."""
         events = [_event(each) for batch in batches for each in batch.events]
-        self._converted += len(events)
+        self._spent += len(events)
         return pb.WatchResponse(events=events).SerializeToString()
 
     def _handle_ended(self, id_: int, watch: _Watch, ended: wire.WatchEnded) -> None:
@@ -350,9 +380,9 @@ class _WatchStream:
         if ended.code == wire.Code.SLOW:
             watch.spec.revision = ended.revision
             watch.partial, watch.mid_fragment = [], False
-            self._source.open(self._client_stream, watch.spec, from_compacted=True)
+            self._source.open(self._client_stream, watch.spec, from_compacted=True, progress=watch.progress)
         elif ended.code == wire.Code.UNAVAILABLE:
-            raise errors.NO_LEADER.error()  # another replica may serve it
+            raise Unavailable(ended.message)  # another replica may serve it
         elif ended.code == wire.Code.COMPACTED:
             self._end(id_, compacted=True)
         else:

@@ -1,8 +1,9 @@
 """Draining: takes a replica out of client service without removing it from the cluster.
 
 A drained replica keeps voting and replicating, but steps down whenever it becomes the leader, reports itself as not
-serving, and redirects its clients. It can then be stopped or inspected without causing an election or broken streams.
-Draining ends on request or with a restart.
+serving, and redirects Synod's clients. It can then be stopped or inspected without causing an election.
+etcd's clients cannot be redirected, and do not retry a write. So the gateway keeps serving them, with its session at
+another replica (`Availability.fault`). Draining ends on request or with a restart.
 """
 
 from __future__ import annotations

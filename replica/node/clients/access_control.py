@@ -99,7 +99,7 @@ class AccessControl:
 
     @property
     def cut_off_reason(self) -> str:
-        """The message for clients while `cut_off`. A drained or paused replica also counts as cut off after a while."""
+        """The message for clients while `cut_off`. A paused replica also counts as cut off after a while."""
         return self._availability.reason or CUT_OFF
 
     # ------------------------------------------------------------------------------------------------- authentication

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from replica.kv.outcomes import Outcome
 from replica.node.listeners import ListenerAddresses
@@ -43,6 +43,8 @@ class WatchUpdate(NamedTuple):
     partial: bool = False
     progress: int = 0
     end: wire.WatchEnded | None = None
+    conversions: dict[Any, Any] | None = None
+    """Shared by all updates with the same ``batches``, so that a gateway converts them to its own format once."""
 
     @classmethod
     def started(cls, ids: tuple[int, ...], revision: int) -> WatchUpdate:
@@ -50,9 +52,12 @@ class WatchUpdate(NamedTuple):
         return cls(ids, UPDATE_OVERHEAD_BYTES, started_at=revision)
 
     @classmethod
-    def events(cls, ids: tuple[int, ...], batches: bytes, *, partial: bool = False) -> WatchUpdate:
+    def events(
+        cls, ids: tuple[int, ...], batches: bytes, conversions: dict[Any, Any], *, partial: bool = False
+    ) -> WatchUpdate:
         """Encoded event batches; ``partial`` if the last one continues in the next update."""
-        return cls(ids, UPDATE_OVERHEAD_BYTES + 8 * len(ids) + len(batches), batches=batches, partial=partial)
+        size = UPDATE_OVERHEAD_BYTES + 8 * len(ids) + len(batches)
+        return cls(ids, size, batches=batches, partial=partial, conversions=conversions)
 
     @classmethod
     def progressed(cls, ids: tuple[int, ...], revision: int) -> WatchUpdate:
@@ -263,6 +268,15 @@ class ClientStream:
     def put_watch_update(self, update: WatchUpdate) -> None:
         self._watch_updates.append(update)
         self.watch_bytes += update.size
+
+    def take_watch_update(self) -> WatchUpdate | None:
+        """Remove and return the oldest watch update, for a gateway, which needs no frame."""
+        if not self._watch_updates:
+            return None
+        update = self._watch_updates.popleft()
+        self.watch_bytes -= update.size
+        self._on_updates_taken(update.size)
+        return update
 
     def drop_watch_updates(self) -> int:
         """Discard the queued watch updates and return their size."""

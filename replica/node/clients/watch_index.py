@@ -13,14 +13,18 @@ from .stream import ClientStream
 class Watch:
     """One watch of one stream."""
 
-    __slots__ = ("stream", "ended", "group", "id", "cursor")
+    __slots__ = ("stream", "ended", "group", "id", "cursor", "progress")
 
-    def __init__(self, stream: ClientStream, id_: int, group: WatchGroup, cursor: WatchCursor) -> None:
+    def __init__(
+        self, stream: ClientStream, id_: int, group: WatchGroup, cursor: WatchCursor, *, progress: bool
+    ) -> None:
         self.stream = stream
         self.id = id_
         self.group = group
         self.cursor = cursor
         """How far events have been delivered. Not maintained while the watch is live."""
+        self.progress = progress
+        """Whether the watch receives progress notifications."""
         self.ended = False
 
 
@@ -78,9 +82,12 @@ class WatchIndex:
 
     def find(self, key: bytes) -> Iterator[WatchGroup]:
         """Yield the groups that match ``key``."""
+        groups = self._find_by_interval(key)
         if key.startswith(SYSTEM_PREFIX):
-            yield from (group for group in self._all() if group.selection.holds(key))
-            return
+            return (group for group in groups if group.selection.holds(key))
+        return groups
+
+    def _find_by_interval(self, key: bytes) -> Iterator[WatchGroup]:
         if self._keys:
             yield from self._keys.get(key, ())
         for length, prefixes in self._prefixes.items():
@@ -88,14 +95,6 @@ class WatchIndex:
         for group in self._intervals:
             if group.selection.holds(key):
                 yield group
-
-    def _all(self) -> Iterator[WatchGroup]:
-        for groups in self._keys.values():
-            yield from groups
-        for prefixes in self._prefixes.values():
-            for groups in prefixes.values():
-                yield from groups
-        yield from self._intervals
 
 
 def _is_key(selection: WatchFilter) -> bool:

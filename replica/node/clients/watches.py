@@ -17,7 +17,10 @@ by key, prefix or interval, and a group's events are encoded once for all its wa
 has a fixed cost, so after a broadcast the next one is delayed by about as long as that took, and events are batched
 meanwhile. With many streams this leaves half the time for other work; with few, the delay is negligible.
 
-Each event loop iteration runs one time slice (`replica.node.slices`) for live watches and one for those catching up.
+Each event loop iteration runs one time slice (`replica.node.slices`) for live watches and one for those catching up,
+and wakes a slice of the streams (`WakeQueue`). So the *fan-out* of one change can take many iterations. Until it
+reaches a stream, that stream's watches have not received the live revision (`Watches._position`), and the next
+broadcast waits. Watches that are behind share their scan of the history (`replica.kv.sorted_changes`).
 
 **Everything is bounded.** Unsent bytes are counted per stream. When a stream is full, its live watches end as *slow*,
 with the revision to resume from. Catch-up is subject to backpressure, so a slow client that resumes costs only its
@@ -36,13 +39,14 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from itertools import islice
 from time import perf_counter
-from typing import Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from replica.kv.history import History
 from replica.kv.operations import BOUND_BYTES_MAX, REVISION_MAX, WatchBatch
-from replica.kv.watch_events import WatchCursor, WatchFilter, event_bytes, read_watch_page
+from replica.kv.sorted_changes import SortedChanges
+from replica.kv.watch_events import WatchCursor, WatchFilter, event_bytes
 from replica.node.config import Limits
 from replica.node.slices import SLICE_COST
 from replica.node.telemetry.lag import LagMonitor, describe_keys
@@ -50,6 +54,7 @@ from replica.node.telemetry.metrics import NodeMetrics
 from replica.wire import typed as wire
 
 from .stream import ClientStream, WatchUpdate
+from .wake_queue import WakeQueue
 from .watch_index import Watch, WatchGroup, WatchIndex, is_live, live_watches
 
 PAGE_BYTES_MAX: Final = 1 << 20
@@ -64,11 +69,14 @@ LIVE_WRITES_MAX: Final = 1 << 16
 LOW_WATERMARK_BYTES: Final = 2 << 20
 """Catch-up continues while a stream has fewer unsent bytes than this."""
 
-PAGES_PER_SLICE: Final = 16
+PAGES_PER_SLICE: Final = 128
 """Pages read in one event loop iteration, unless the slice's budget runs out first."""
 
 WATCHES_PER_SLICE: Final = 2048
-"""Watches considered for catch-up in one iteration."""
+"""Watches considered for catch-up, or for a progress notification, in one iteration."""
+
+UPDATES_PER_SLICE: Final = 1024
+"""Updates that a fan-out queues in one iteration."""
 
 LIVE_PAGE_WRITES: Final = 2048
 """Writes scanned for live watches in one iteration. Watches that match a larger revision fall behind."""
@@ -86,6 +94,15 @@ SLACK: Final = 64
 """Ended watches that may stay in the heap of those ahead, in addition to one per open watch."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
+
+
+class _FanOut(NamedTuple):
+    """A group's events after revision ``after``, and the streams for which they have yet to be queued."""
+
+    after: int
+    batches: bytes
+    conversions: dict[Any, Any]
+    streams: dict[ClientStream, None]
 
 
 class Watches:
@@ -117,7 +134,13 @@ class Watches:
         """All live watches have received everything up to this revision."""
         self._large: tuple[int, int, dict[WatchGroup, None]] | None = None
         """While a large revision is scanned: the previous revision, the writes scanned, and the groups matched."""
+        self._fan_outs: dict[WatchGroup, _FanOut] = {}
+        self._notified: set[ClientStream] = set()
+        """The streams that the current broadcast has reached."""
+        self._wakeups = WakeQueue()
         self._behind: dict[Watch, None] = {}
+        self._changes = SortedChanges(SLICE_COST)
+        self._oldest_first = False
         self._ahead: list[tuple[int, int, Watch]] = []
         self.count = 0
         """The number of watches. While it is 0, `applied` need not be called."""
@@ -125,7 +148,7 @@ class Watches:
         self._unsent = 0
         self._broadcast_handle: asyncio.TimerHandle | asyncio.Handle | None = None
         self._catch_up_handle: asyncio.Handle | None = None
-        self._progress_handle: asyncio.TimerHandle | None = None
+        self._progress_handle: asyncio.Handle | None = None
         self._progressed = 0
 
     # -------------------------------------------------------------------------------------------------------- lifecycle
@@ -149,8 +172,7 @@ class Watches:
         if any(watch in self._behind for watch in watches):
             return None
         # A watch that is ahead of the live ones may still be behind the history.
-        places = [self._live_revision if is_live(watch) else watch.cursor.after for watch in watches]
-        return min([self._history().revision, *places])
+        return min([self._history().revision, *map(self._position, watches)])
 
     def open(
         self,
@@ -159,10 +181,12 @@ class Watches:
         denied: tuple[wire.Code, str] | None = None,
         *,
         from_compacted: bool = False,
+        progress: bool = True,
     ) -> None:
         """Open a watch, or reject it with ``denied``.
 
-        With ``from_compacted`` it may start at the compacted revision itself, as etcd's watches can.
+        With ``from_compacted`` it may start at the compacted revision itself, as etcd's watches can. Without
+        ``progress`` it receives no progress notifications.
         """
         watches = self._streams.get(stream, {})
         refusal = denied or self._refusal()
@@ -186,7 +210,7 @@ class Watches:
         group = self._groups.get(selection)
         if group is None:
             group = self._groups[selection] = WatchGroup(selection)
-        watch = Watch(stream, request.id, group, WatchCursor(first - 1))
+        watch = Watch(stream, request.id, group, WatchCursor(first - 1), progress=progress)
         group.watches += 1
         if not watches:
             self._streams[stream] = watches
@@ -221,6 +245,8 @@ class Watches:
 
     def _make_live(self, watch: Watch) -> None:
         group = watch.group
+        if (fan_out := self._fan_outs.get(group)) is not None and watch.stream in fan_out.streams:
+            self._deliver(group, fan_out, watch.stream)  # first, because this watch is past those events
         if not group.live:
             self._index.add(group)
             if self._large is not None:
@@ -279,19 +305,23 @@ class Watches:
         """End all watches, so that their clients fail over to another replica."""
         for watches in list(self._streams.values()):
             for watch in list(watches.values()):
-                self._end(watch, code, message, self._resume_revision(watch))
-                watch.stream.wake()
+                self._end(watch, code, message, self._position(watch) + 1)
+                self._wakeups.add(watch.stream, 1, 0)
+        self._wakeups.run()
 
     def end_denied(self, stream: ClientStream, check: Callable[[bytes, bytes], tuple[wire.Code, str] | None]) -> None:
         """End the stream's watches for whose interval ``check`` returns an error."""
         for watch in list(self._streams.get(stream, {}).values()):
             if (refusal := check(watch.group.selection.first, watch.group.selection.last)) is not None:
-                self._end(watch, *refusal, self._resume_revision(watch))
+                self._end(watch, *refusal, self._position(watch) + 1)
         stream.wake()
 
-    def _resume_revision(self, watch: Watch) -> int:
-        """Return the first revision that the watch has not received completely."""
-        return (self._live_revision if is_live(watch) else watch.cursor.after) + 1
+    def _position(self, watch: Watch) -> int:
+        """Return the revision up to which all of the watch's events have been queued."""
+        if not is_live(watch):
+            return watch.cursor.after
+        fan_out = self._fan_outs.get(watch.group)
+        return fan_out.after if fan_out is not None and watch.stream in fan_out.streams else self._live_revision
 
     # ----------------------------------------------------------------------------------------------------- live watches
 
@@ -315,17 +345,27 @@ class Watches:
         history = self._history()
         if not self._live:
             # The last live watch has ended meanwhile; watches that were ahead of it may now be due.
+            self._fan_outs.clear()
+            self._notified.clear()
             self._live_revision = history.revision
             self._promote()
             return
-        if history.revision == self._live_revision:
-            return
-        streams = self._broadcast_slice(history)
+        if not self._fan_outs:
+            if history.revision == self._live_revision:
+                return
+            self._scan_slice(history)
+        self._fan_out_slice()
+        loop = asyncio.get_running_loop()
+        if self._fan_outs:
+            self._broadcast_handle = loop.call_soon(self._broadcast)
+        else:
+            self._broadcast_handle = loop.call_later(len(self._notified) * SEND_COST_S, self._broadcast)
+            self._notified.clear()
         self._promote()
-        self._broadcast_handle = asyncio.get_running_loop().call_later(streams * SEND_COST_S, self._broadcast)
+        self._wakeups.run()
 
-    def _broadcast_slice(self, history: History) -> int:
-        """Send one slice of new events to live watches. Return the number of streams notified."""
+    def _scan_slice(self, history: History) -> None:
+        """Advance the live revision over one slice of new writes, and begin the fan-out of their events."""
         first = self._live_revision + 1
         if (
             not history.has_changes_after(self._live_revision)
@@ -333,7 +373,7 @@ class Watches:
         ):
             self._demote([watch for group in self._groups.values() for watch in live_watches(group)])
             self._live_revision = history.revision
-            return 0
+            return
         if self._large is not None and self._large[0] != self._live_revision:
             self._large = None
         began = perf_counter()
@@ -344,9 +384,8 @@ class Watches:
         writes, revision, skipped = history.changes_page(self._live_revision, skipped, until, limit)
         if skipped or self._large is not None:
             self._search_large(writes, skipped)
-            return 0
+            return
         groups, revision = self._collect_events(history, writes, revision)
-        notified: dict[ClientStream, None] = {}
         oversized: list[Watch] = []
         for group in groups:
             batches, size = group.batches, group.size
@@ -355,18 +394,33 @@ class Watches:
                 oversized.extend(live_watches(group))
                 continue
             data = _encode([WatchBatch(each, tuple(events)) for each, events in batches])
-            for stream, watches in list(group.live.items()):
-                if self._has_capacity(stream, len(data)):
-                    self._put(stream, WatchUpdate.events(tuple(watches), data))
-                else:
-                    self._end_slow(list(watches.values()), first)
-                notified[stream] = None
+            self._fan_outs[group] = _FanOut(self._live_revision, data, {}, dict.fromkeys(group.live))
         self._demote(oversized)  # their cursor is the previous live revision
         self._live_revision = revision
-        for stream in notified:
-            stream.wake()
         self._lag.slice_ended(history.meter.take(), perf_counter() - began, lambda: "live watches")
-        return len(notified)
+
+    def _fan_out_slice(self) -> None:
+        budget = UPDATES_PER_SLICE
+        for group, fan_out in list(self._fan_outs.items()):
+            for stream in list(islice(fan_out.streams, budget)):
+                self._deliver(group, fan_out, stream)
+                budget -= 1
+            if fan_out.streams:
+                return
+            del self._fan_outs[group]
+
+    def _deliver(self, group: WatchGroup, fan_out: _FanOut, stream: ClientStream) -> None:
+        """Queue a fan-out's events for those of the stream's watches that have not ended since it began."""
+        del fan_out.streams[stream]
+        if (watches := group.live.get(stream)) is None:
+            return
+        size = len(fan_out.batches)
+        self._notified.add(stream)
+        self._wakeups.add(stream, len(watches), size)
+        if self._has_capacity(stream, size):
+            self._put(stream, WatchUpdate.events(tuple(watches), fan_out.batches, fan_out.conversions))
+        else:
+            self._end_slow(list(watches.values()), fan_out.after + 1)
 
     def _search_large(self, writes: list[tuple[int, bytes]], skipped: int) -> None:
         """Record the groups that match a page of a large revision; after the last page, make them catch up."""
@@ -459,23 +513,28 @@ class Watches:
         began = perf_counter()
         history.meter.take()
         selection = None
-        for (group, place), watches in islice(together.items(), PAGES_PER_SLICE):
+        # Slices alternate. Serving the oldest cursors first makes them meet the others, so that all share one scan even
+        # of a history that exceeds the cache. Round-robin keeps a long scan from starving a watch that is nearly live.
+        self._oldest_first = not self._oldest_first
+        order = sorted(together, key=lambda each: each[1].after) if self._oldest_first else together
+        for group, place in islice(order, PAGES_PER_SLICE):
             selection = group.selection
-            self._send_page(history, group, place, watches)
+            self._send_page(history, group, place, together[group, place])
             if history.meter.cost >= SLICE_COST:
                 break
         if selection is not None:
             describe = partial(describe_keys, "watch", selection.first, selection.last)
             self._lag.slice_ended(history.meter.take(), perf_counter() - began, describe)
             self._schedule_catch_up()  # until all have caught up or are blocked
+        self._wakeups.run()
 
     def _send_page(self, history: History, group: WatchGroup, place: WatchCursor, watches: list[Watch]) -> None:
         if not history.has_changes_after(place.after):
             for watch in watches:
                 self._end(watch, wire.Code.COMPACTED, *_compacted(place.after + 1, history))
-                watch.stream.wake()
+                self._wakeups.add(watch.stream, 1, 0)
             return
-        page = read_watch_page(
+        page = self._changes.read_page(
             history,
             group.selection,
             place,
@@ -488,17 +547,20 @@ class Watches:
             streams: dict[ClientStream, list[int]] = {}
             for watch in watches:
                 streams.setdefault(watch.stream, []).append(watch.id)
+            conversions: dict[Any, Any] = {}
             for stream, ids in streams.items():
-                self._put(stream, WatchUpdate.events(tuple(ids), data, partial=page.partial))
-                stream.wake()
+                self._put(stream, WatchUpdate.events(tuple(ids), data, conversions, partial=page.partial))
+                self._wakeups.add(stream, len(ids), len(data))
         ends_silently = not page.batches or page.batches[-1].revision < page.place.after
         for watch in watches:
             watch.cursor = page.place
+            if self._oldest_first and page.place.after < self._live_revision:
+                continue  # it keeps its place in the round-robin order
             del self._behind[watch]
             self._classify(watch)
-            if ends_silently and is_live(watch):  # or the client could not tell that it has caught up
+            if ends_silently and watch.progress and is_live(watch):  # so the client knows that it has caught up
                 self._put(watch.stream, WatchUpdate.progressed((watch.id,), page.place.after))
-                watch.stream.wake()
+                self._wakeups.add(watch.stream, 1, 0)
 
     # ------------------------------------------------------------------------------------------------------ progress
 
@@ -508,17 +570,29 @@ class Watches:
     def _send_progress(self) -> None:
         """Notify live watches of the live revision, if it has advanced."""
         self._progress_handle = None
-        if not self.count:
-            return
-        self._schedule_progress()
-        if not self._live or self._live_revision == self._progressed:
-            return
-        self._progressed = self._live_revision
-        for stream, watches in self._streams.items():
-            ids = tuple(watch.id for watch in watches.values() if is_live(watch))
+        if not self._behind:
+            self._changes.clear()
+        if self._live and self._live_revision != self._progressed:
+            self._progressed = self._live_revision
+            self._send_progress_slice(list(self._streams))
+        elif self.count:
+            self._schedule_progress()
+
+    def _send_progress_slice(self, streams: list[ClientStream]) -> None:
+        budget, revision = WATCHES_PER_SLICE, self._live_revision
+        while streams and budget > 0:
+            stream = streams.pop()
+            watches = self._streams.get(stream, {}).values()
+            budget -= 1 + len(watches)
+            ids = tuple(each.id for each in watches if each.progress and self._position(each) == revision)
             if ids and stream.watch_bytes < LOW_WATERMARK_BYTES:
-                self._put(stream, WatchUpdate.progressed(ids, self._live_revision))
-                stream.wake()
+                self._put(stream, WatchUpdate.progressed(ids, revision))
+                self._wakeups.add(stream, len(ids), 0)
+        if streams:
+            self._progress_handle = asyncio.get_running_loop().call_soon(self._send_progress_slice, streams)
+        else:
+            self._schedule_progress()
+        self._wakeups.run()
 
     def _put(self, stream: ClientStream, update: WatchUpdate) -> None:
         stream.put_watch_update(update)

@@ -33,6 +33,7 @@ class AuthClient:
     def __init__(self, engine: Engine, peers: Peers) -> None:
         self._engine = engine
         self._peers = peers
+        self._closed = False
         self._connection: Connection | None = None
 
     async def catch_up(self) -> None:
@@ -58,7 +59,7 @@ class AuthClient:
 
     def _connect(self) -> Connection:
         engine = self._engine
-        if not engine.running or Condition.STOPPING in engine.availability or Condition.ISOLATED in engine.availability:
+        if not engine.running or self._closed or Condition.ISOLATED in engine.availability:
             raise Unavailable("this replica is not in contact with its cluster")
         if self._connection is None:
             self._connection = Connection(MemberPort(engine, self._peers), stall_s=CATCH_UP_TIMEOUT_S)
@@ -74,5 +75,6 @@ class AuthClient:
 
     async def close(self) -> None:
         """Close the session."""
+        self._closed = True
         if self._connection is not None:
             await self._connection.close(0.0)

@@ -274,9 +274,13 @@ class PeerLinks:
 
     def readiness_problem(self) -> str:
         """Return why linearizable commands cannot be served, here or through the leader; empty if they can."""
+        return self._engine.availability.reason or self.contact_problem()
+
+    def contact_problem(self) -> str:
+        """Like `readiness_problem`, but being drained or stopping is none."""
         engine = self._engine
-        if engine.availability.reason:
-            return engine.availability.reason
+        if engine.availability.fault:
+            return engine.availability.fault
         if not self._disk.storage.log.admitted:
             needed = admissions_needed(len(engine.driver.configuration.members))
             return f"waiting to be admitted by {needed} of the other members ({len(self.admission.accepted_by)} so far)"

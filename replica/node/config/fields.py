@@ -160,8 +160,8 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """Maximum number of streams per client, identified by token, else certificate, else host."""
     client_operations_per_s_max: int = 0
     """Write operations per second and client, averaged over one second. 0 is unlimited."""
-    session_watches_max: int = 4096
-    """Maximum number of watches per stream."""
+    session_watches_max: int = 32_768
+    """Maximum number of watches per stream. etcd's Go client puts all its watches on one stream."""
     watches_max: int = 100_000
     """Maximum number of watches, across all streams."""
     watch_stream_bytes_max: Bytes = 16 << 20

@@ -48,6 +48,8 @@ class HealthMonitor:
         self._engine = engine
         self._disk = disk
         self._links = links
+        self.in_contact = False
+        """Whether the last check found that the replica could serve, if it were not drained."""
         self._sync = SyncStallCheck()
         self.apply_lag = ApplyLagCheck()
         self._peers = PeerCheck()
@@ -99,7 +101,7 @@ class HealthMonitor:
             problems.append(
                 Problem(Check.TOKENS, f"the previous tokens stay valid, and a restart would fail: {unreadable}")
             )
-        reason = self._links.readiness_problem()
+        reason = self._links.contact_problem()
         if engine.running:
             peers = self._links.transport.peers()
             down = {
@@ -120,6 +122,8 @@ class HealthMonitor:
                 problems.append(Problem(Check.LEADER_REGION, engine.health.misplaced_leader))
         if stepped_down := engine.availability.message(Condition.STALLED_DISK):
             problems.append(Problem(Check.SYNC_STALL, stepped_down, True, "step-down"))
+        self.in_contact = not reason
+        reason = engine.availability.reason or reason
         if reason and all(reason != problem.message for problem in problems):
             problems.append(Problem(Check.SERVING, reason, True))
         self._others, self._missed_ticks = problems, 0

@@ -123,8 +123,8 @@ class Housekeeper:
             await self._health.set(ready)
             if ready and not self.first_ready.done():
                 self.first_ready.set_result(None)
-        # An invalid certificate does not affect established watches.
-        if not engine.health.why_not_ready(ignoring=[Check.CERTIFICATE]):
+        # Neither a drain nor an invalid certificate affects established watches.
+        if self.monitor.in_contact and not engine.health.why_not_ready(ignoring=[Check.CERTIFICATE, Check.SERVING]):
             self._unready_since = time.monotonic()
             engine.availability.clear(Condition.ISOLATED)
         elif time.monotonic() - self._unready_since > ISOLATED_S:

@@ -389,7 +389,7 @@ async def test_detached_streams_leave_no_state(fixture):
     watches = fixture.watches
     assert (len(watches), watches.behind, watches.unsent_bytes, watches.count) == (0, 0, 0, 0)
     assert not watches._groups
-    assert not list(watches._index._all())
+    assert not list(watches._index.find(b"a"))
     fixture.puts(b"c")
     await run_callbacks()
 

@@ -1,0 +1,140 @@
+"""A cache of the change log that is sorted by key, so that the watches which catch up share one scan.
+
+The log is read in blocks of consecutive writes. A watch finds its keys in a block by binary search, so it pays for the
+events that it receives, and for one lookup per block. A revision's writes never change, so no block becomes stale.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right, insort
+from operator import itemgetter
+from typing import Final
+
+from .history import History
+from .steps import SCANNED_KEYS_PER_COST
+from .watch_events import WatchCursor, WatchFilter, WatchPage, build_watch_page, read_watch_page
+
+BLOCK_WRITES_MAX: Final = 1024
+
+SHORT_BLOCK_WRITES: Final = 128
+"""A shorter block at the end of the log is read again when the log has grown, so that tiny blocks do not pile up."""
+
+CACHE_BYTES_MAX: Final = 16 << 20
+"""About 100,000 writes with short keys. Beyond it, the blocks that were read first are evicted."""
+
+WRITE_OVERHEAD_BYTES: Final = 144
+BLOCK_OVERHEAD_BYTES: Final = 512
+
+_revision_of: Final = itemgetter(0)
+_key_of: Final = itemgetter(1)
+
+
+class _Block:
+    """The writes between two cursors. It ends inside a revision only if it holds nothing but a part of that one."""
+
+    __slots__ = ("_by_key", "_writes", "end", "may_grow", "size", "start")
+
+    def __init__(self, history: History, start: WatchCursor, until: int) -> None:
+        writes, after, skipped = history.changes_page(start.after, start.writes, until, BLOCK_WRITES_MAX)
+        history.meter.records += len(writes) // SCANNED_KEYS_PER_COST
+        self._writes = writes
+        self._by_key = sorted(writes, key=_key_of)
+        self.start = start
+        self.end = WatchCursor(after, skipped)
+        self.may_grow = after == until and len(writes) < SHORT_BLOCK_WRITES
+        self.size = BLOCK_OVERHEAD_BYTES + WRITE_OVERHEAD_BYTES * len(writes) + sum(map(len, map(_key_of, writes)))
+
+    def find(self, selection: WatchFilter, after: int) -> list[int]:
+        """Return the revisions above ``after`` that wrote a key of the watched interval, in order."""
+        by_key = self._by_key
+        low = bisect_left(by_key, selection.first, key=_key_of)
+        if low == len(by_key) or (selection.last and by_key[low][1] >= selection.last):
+            return []
+        high = bisect_left(by_key, selection.last, low, key=_key_of) if selection.last else len(by_key)
+        revisions = sorted(set(map(_revision_of, by_key[low:high])))
+        return revisions[bisect_right(revisions, after) :]
+
+    def select(self, revisions: list[int], limit: int) -> tuple[list[tuple[int, bytes]], int]:
+        """Return all writes of as many ``revisions`` as fit in ``limit``, and the revision that this reaches."""
+        selected: list[tuple[int, bytes]] = []
+        high = 0
+        for revision in revisions:
+            low = bisect_left(self._writes, (revision,), high)
+            high = bisect_left(self._writes, (revision + 1,), low)
+            if len(selected) + high - low > limit:
+                return selected, revision - 1
+            selected += self._writes[low:high]
+        return selected, self.end.after
+
+
+class SortedChanges:
+    """Recently read blocks of a replica's change log. Blocks may overlap."""
+
+    def __init__(self, cost_max: int) -> None:
+        """A page ends without events once the history's meter has reached ``cost_max``."""
+        self._cost_max = cost_max
+        self._blocks: dict[WatchCursor, _Block] = {}
+        self._starts: list[WatchCursor] = []
+        self.size = 0
+        """The approximate memory of the blocks, in bytes."""
+
+    def clear(self) -> None:
+        """Free all blocks."""
+        self._blocks.clear()
+        self._starts.clear()
+        self.size = 0
+
+    def read_page(
+        self,
+        history: History,
+        selection: WatchFilter,
+        place: WatchCursor,
+        *,
+        until: int,
+        writes_max: int,
+        bytes_max: int,
+    ) -> WatchPage:
+        """Like `read_watch_page`, but skip the revisions without a watched key. ``until`` must never decrease."""
+        # A client that has received a part of a revision waits for its end, even if that has no events.
+        unfinished = place.writes > 0
+        while True:
+            block = self._block_at(history, place, until)
+            revisions = block.find(selection, place.after)
+            history.meter.records += 1
+            if revisions or (unfinished and not block.end.writes):
+                break
+            place = block.end
+            if place.after >= until or history.meter.cost >= self._cost_max:
+                return WatchPage(place)
+        if not (place.writes or block.end.writes):
+            writes, reached = block.select(revisions, writes_max)
+            if writes:
+                history.meter.records += len(writes) // SCANNED_KEYS_PER_COST
+                return build_watch_page(history, selection, place, writes, WatchCursor(reached), bytes_max=bytes_max)
+            place = WatchCursor(reached)
+        # The next revision takes several pages, whose cursors count its writes in their original order.
+        return read_watch_page(history, selection, place, until=until, writes_max=writes_max, bytes_max=bytes_max)
+
+    def _block_at(self, history: History, place: WatchCursor, until: int) -> _Block:
+        """Return a block that holds the first write after ``place``."""
+        if index := bisect_right(self._starts, place):
+            block = self._blocks[self._starts[index - 1]]
+            if block.end == place and block.may_grow and history.has_changes_after(block.start.after):
+                self._evict(block.start)
+                block = self._load(history, block.start, until)
+            if place < block.end:
+                return block
+        return self._load(history, place, until)
+
+    def _load(self, history: History, start: WatchCursor, until: int) -> _Block:
+        block = _Block(history, start, until)
+        while self._blocks and self.size + block.size > CACHE_BYTES_MAX:
+            self._evict(next(iter(self._blocks)))
+        self._blocks[start] = block
+        insort(self._starts, start)
+        self.size += block.size
+        return block
+
+    def _evict(self, start: WatchCursor) -> None:
+        self.size -= self._blocks.pop(start).size
+        del self._starts[bisect_left(self._starts, start)]
