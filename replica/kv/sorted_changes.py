@@ -97,15 +97,17 @@ class SortedChanges:
         """Like `read_watch_page`, but skip the revisions without a watched key. ``until`` must never decrease."""
         # A client that has received a part of a revision waits for its end, even if that has no events.
         unfinished = place.writes > 0
+        block = self._cached(place) or self._load_at(history, place, until)
         while True:
-            block = self._block_at(history, place, until)
             revisions = block.find(selection, place.after)
             history.meter.records += 1
             if revisions or (unfinished and not block.end.writes):
                 break
             place = block.end
-            if place.after >= until or history.meter.cost >= self._cost_max:
+            # A watch that read on alone would evict the blocks that the watches behind it need next.
+            if (following := self._cached(place)) is None or history.meter.cost >= self._cost_max:
                 return WatchPage(place)
+            block = following
         if not (place.writes or block.end.writes):
             writes, reached = block.select(revisions, writes_max)
             if writes:
@@ -115,15 +117,21 @@ class SortedChanges:
         # The next revision takes several pages, whose cursors count its writes in their original order.
         return read_watch_page(history, selection, place, until=until, writes_max=writes_max, bytes_max=bytes_max)
 
-    def _block_at(self, history: History, place: WatchCursor, until: int) -> _Block:
-        """Return a block that holds the first write after ``place``."""
-        if index := bisect_right(self._starts, place):
-            block = self._blocks[self._starts[index - 1]]
-            if block.end == place and block.may_grow and history.has_changes_after(block.start.after):
-                self._evict(block.start)
-                block = self._load(history, block.start, until)
-            if place < block.end:
-                return block
+    def _preceding(self, place: WatchCursor) -> _Block | None:
+        index = bisect_right(self._starts, place)
+        return self._blocks[self._starts[index - 1]] if index else None
+
+    def _cached(self, place: WatchCursor) -> _Block | None:
+        """Return the cached block that holds the first write after ``place``, if any."""
+        block = self._preceding(place)
+        return block if block is not None and place < block.end else None
+
+    def _load_at(self, history: History, place: WatchCursor, until: int) -> _Block:
+        short = self._preceding(place)
+        if short is not None and short.end == place and short.may_grow and history.has_changes_after(short.start.after):
+            self._evict(short.start)
+            if place < (grown := self._load(history, short.start, until)).end:
+                return grown
         return self._load(history, place, until)
 
     def _load(self, history: History, start: WatchCursor, until: int) -> _Block:

@@ -36,6 +36,7 @@ from tests.support.releases import (
     LAST_AT_LEVEL_4,
     LAST_AT_LEVEL_5,
     LAST_AT_LEVEL_6,
+    RELEASE_0_8,
     RELEASED,
     environment_of,
     released_sources,
@@ -52,6 +53,7 @@ RELEASES = {
     "0.5.0": (LAST_AT_LEVEL_4, 8),
     "0.6.0": (LAST_AT_LEVEL_5, 9),
     "0.7.0": (LAST_AT_LEVEL_6, 10),
+    "0.8.0": (RELEASE_0_8, 11),
 }
 """The commit and the data format of each."""
 
@@ -288,7 +290,7 @@ async def write_metadata(cluster: Cluster, sources: Path | None, writer: int) ->
     ("release", "protocol"),
     [
         pytest.param(release, protocol, marks=marks_of(release, protocol))
-        for release in ("0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0")
+        for release in ("0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0")
         for protocol in ("multipaxos", "raft")
     ],
 )

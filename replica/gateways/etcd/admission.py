@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator
 from contextlib import aclosing, suppress
 from typing import Any, Final
 
-from replica.client.errors import SynodError, Unauthenticated, Unavailable
+from replica.client.errors import Closed, Indefinite, SynodError, Unauthenticated, Unavailable
 from replica.gateways.authorizer import to_client_error
 from replica.gateways.store import Store
 from replica.node.availability import Condition
@@ -56,11 +56,20 @@ class AdmissionController:
 
     async def run_unary(self, method: Method, request: Any, caller: Caller) -> Any:
         """Admit a unary call and return its response. Raises `RpcError` or `SynodError`."""
-        self._check_available(caller)
         self._store.engine.listeners.enter_call(caller.local)
         if method.open:
-            return await method.handler(request, caller)
+            return await self._run_open(method, request, caller)
+        self._check_available(caller)
         return await method.handler(request, self._charge(method, caller, await self.authenticate(caller)))
+
+    async def _run_open(self, method: Method, request: Any, caller: Caller) -> Any:
+        began = asyncio.get_running_loop().time()
+        try:
+            self._check_available(caller)
+            return await method.handler(request, caller)
+        except (Unavailable, Indefinite, Closed) as error:
+            # The Go client logs in to reopen a stream, and closes its watches if that fails with any of etcd's errors.
+            raise await _to_retryable(error, caller, began) from None
 
     async def authenticate(self, caller: Caller) -> Grant | None:
         """Return the caller's grant, catching up before a denial. Raises `RpcError` or `SynodError`."""
@@ -116,8 +125,7 @@ class AdmissionController:
         callers = self._store.engine.sessions.callers
         streams_max = self._store.engine.config.limits.client_streams_max
         client = None
-        loop = asyncio.get_running_loop()
-        began = loop.time()
+        began = asyncio.get_running_loop().time()
         try:
             self._check_available(caller)
             try:
@@ -142,16 +150,23 @@ class AdmissionController:
                         yield message
                         guard.idle = True
         except Unavailable as error:
-            # etcd's Go client closes a watch for good after "no leader", and resumes it after any other text.
-            if REQUIRE_LEADER in caller.metadata:
-                raise errors.NO_LEADER.error() from None
-            await asyncio.sleep(began + REOPEN_INTERVAL_S - loop.time())
-            raise RpcError(Status.UNAVAILABLE, f"synod: {error.reason}") from None
+            raise await _to_retryable(error, caller, began) from None
         except SynodError as error:
             raise errors.to_rpc_error(error) from None
         finally:
             if callers is not None and client is not None:
                 callers.leave(client)
+
+
+async def _to_retryable(error: SynodError, caller: Caller, began: float) -> RpcError:
+    """Return the error after which a client tries again, once `REOPEN_INTERVAL_S` has passed since ``began``.
+
+    etcd's Go client closes a watch for good after "no leader". So only a caller that asked for a leader receives that.
+    """
+    if REQUIRE_LEADER in caller.metadata:
+        return errors.to_rpc_error(error)
+    await asyncio.sleep(began + REOPEN_INTERVAL_S - asyncio.get_running_loop().time())
+    return RpcError(Status.UNAVAILABLE, f"synod: {error.reason}")
 
 
 def _token_of(caller: Caller) -> str:

@@ -6,6 +6,7 @@ import asyncio
 import secrets
 from collections.abc import AsyncIterator
 from functools import partial
+from math import inf
 from typing import Any, Final
 
 from replica.client.errors import LeaseExists, LeaseUnknown
@@ -32,6 +33,18 @@ TTL_MAX_S: Final = 9_000_000_000
 RENEWALS_MAX: Final = 256
 """Renewals in flight per stream."""
 
+LINGER_S: Final = 0.1
+"""How long a periodic renewal waits to share a consensus round with those of other streams.
+
+This nearly halves the CPU time of a cluster in which 667 clients keep 5,000 leases alive.
+"""
+
+LINGER_STREAMS_MIN: Final = 32
+"""With fewer keep-alive streams, hardly any renewals would share a round."""
+
+PERIOD_MIN_S: Final = 0.25
+"""A renewal is periodic if its stream was idle for this long. A stream's first one is not: its caller may wait."""
+
 
 class LeaseService:
     """The `Lease` service."""
@@ -40,6 +53,8 @@ class LeaseService:
         self._alarms = alarms
         self._store = store
         self._headers = headers
+        self._streams = 0
+        self._batch_due: asyncio.Event | None = None
 
     async def grant(self, request: pb.LeaseGrantRequest, grant: Grant | None) -> pb.LeaseGrantResponse:
         """Grant a lease."""
@@ -75,18 +90,23 @@ class LeaseService:
         capacity = asyncio.Semaphore(RENEWALS_MAX)
 
         async def submit_renewals() -> None:
+            clock, submitted_at = asyncio.get_running_loop().time, inf
             try:
                 async for request in requests:
+                    if self._streams >= LINGER_STREAMS_MIN and clock() - submitted_at >= PERIOD_MIN_S:
+                        await self._linger()
                     await capacity.acquire()
                     current = self._store.authorizer.refresh(grant)
                     renewed = self._store.write(kv.KeepAlive(max(0, request.ID)), current)
                     renewed.add_done_callback(retrieve_exception)
                     in_flight.put_nowait((request.ID, renewed))
+                    submitted_at = clock()
             finally:
                 in_flight.put_nowait(None)
 
         submitter = asyncio.create_task(submit_renewals())
         submitter.add_done_callback(retrieve_exception)
+        self._streams += 1
         try:
             while (renewal := await in_flight.get()) is not None:
                 capacity.release()
@@ -101,8 +121,16 @@ class LeaseService:
                     )
             await submitter  # raises an error of the request stream
         finally:
+            self._streams -= 1
             submitter.cancel()
             await asyncio.wait([submitter])
+
+    async def _linger(self) -> None:
+        """Wait for the next batch of renewals."""
+        if self._batch_due is None or self._batch_due.is_set():
+            self._batch_due = asyncio.Event()
+            asyncio.get_running_loop().call_later(LINGER_S, self._batch_due.set)
+        await self._batch_due.wait()
 
     async def time_to_live(self, request: pb.LeaseTimeToLiveRequest, grant: Grant | None) -> pb.LeaseTimeToLiveResponse:
         """Return a lease's remaining TTL, and optionally its keys."""

@@ -176,9 +176,13 @@ def _sorted_items(
 
     def consume(items: list[KeyValue]) -> bool:
         nonlocal matched
+        if filtered:
+            items = [each for each in items if passes_filters(request, each)]
+        if 0 < limit < len(items):
+            # Only a page's best can be among the best of all. The sort is stable in both directions.
+            matched += len(items) - limit
+            items = sorted(items, key=field, reverse=descending)[:limit]
         for each in items:
-            if filtered and not passes_filters(request, each):
-                continue
             matched += 1
             item = each
             if not keep_values:

@@ -349,6 +349,7 @@ class Watches:
             self._notified.clear()
             self._live_revision = history.revision
             self._promote()
+            self._wakeups.run()
             return
         if not self._fan_outs:
             if history.revision == self._live_revision:

@@ -15,6 +15,7 @@ from replica.node.peers.features import FeatureGate
 from replica.rpc import Channel, RpcError, Status
 from replica.transport import LinkFault
 from replica.wire.etcd import rpc_pb2 as pb
+from tests.support.etcd import StreamClient
 from tests.support.etcd_auth import READ, READWRITE, WRITE, UsersClient, request_of
 from tests.support.nodes import eventually, nodes
 
@@ -142,6 +143,9 @@ async def test_a_replica_that_is_cut_off_ends_its_streams(tmp_path, monkeypatch)
         assert [await renewals.next(), await events.next()] == [Status.UNAVAILABLE] * 2
         with pytest.raises(RpcError, match="no leader"):
             await client("ann", "Range", **KEY, serializable=True)
+        with pytest.raises(RpcError, match="synod: ") as login:  # one of etcd's texts would close a Go client's watches
+            await client("", "Authenticate", name="ann", password="p")
+        assert login.value.status is Status.UNAVAILABLE
 
 
 async def test_enabling_authentication_ends_anonymous_streams(tmp_path):
@@ -315,3 +319,19 @@ async def test_a_leader_that_is_last_to_learn_of_level_3_accepts_a_gateways_writ
     await client("ann", "DeleteRange", **KEY)
     with denied():
         await client("ann", "DeleteRange", key=b"doc")
+
+
+async def test_range_stream_is_unimplemented_for_every_caller(tmp_path):
+    """Kubernetes 1.37 tries this call of etcd 3.7, and falls back to `Range` on that status."""
+    async with leader_client(tmp_path) as client, Channel(f"127.0.0.1:{client.node.client_port}") as channel:
+
+        async def status(*metadata):
+            stream = StreamClient(channel, "/etcdserverpb.KV/RangeStream", pb.RangeResponse, metadata=metadata)
+            stream.send(pb.RangeRequest(**APP))
+            return await stream.next()
+
+        assert await status() is Status.UNIMPLEMENTED
+        await secure(client)
+        token = (await client("", "Authenticate", name="ann", password="p")).token
+        statuses = [await status(), await status(("token", token)), await status(("token", "wrong"))]
+        assert statuses == [Status.UNIMPLEMENTED] * 3

@@ -207,3 +207,24 @@ async def test_renewals_that_fail_together_leave_a_clean_log(node, monkeypatch, 
         assert await renewing.next() is Status.UNAVAILABLE
     gc.collect()
     assert "never retrieved" not in caplog.text
+
+
+async def test_periodic_renewals_of_many_streams_share_a_command(node, monkeypatch):
+    monkeypatch.setattr("replica.gateways.etcd.lease.PERIOD_MIN_S", 0)
+    service = next(each for each in node._gateway.methods if each.name == "LeaseKeepAlive").handler.__self__
+    batch = service._batch_due = asyncio.Event()  # in place of the timer
+    async with Channel(f"127.0.0.1:{node.client_port}") as channel:
+        await call(channel, "Lease/LeaseGrant", pb.LeaseGrantRequest(ID=7, TTL=600), pb.LeaseGrantResponse)
+        streams = [
+            StreamClient(channel, "/etcdserverpb.Lease/LeaseKeepAlive", pb.LeaseKeepAliveResponse) for _ in range(40)
+        ]
+        for stream in streams:
+            stream.send(pb.LeaseKeepAliveRequest(ID=7))
+            assert (await stream.next()).TTL == 600, "a stream's first renewal does not wait"
+        before = node.engine.state.progress
+        for stream in streams:
+            stream.send(pb.LeaseKeepAliveRequest(ID=7))
+            await call(channel, "KV/Range", pb.RangeRequest(key=b"k"), pb.RangeResponse)
+        batch.set()
+        assert {(await stream.next()).TTL for stream in streams} == {600}
+        assert 0 < node.engine.state.progress - before < 5

@@ -1,11 +1,13 @@
 """Watches of etcd's API across compaction, and their progress notifications."""
 
 import asyncio
+from unittest.mock import Mock
 
 import pytest
 
 from replica.client import connect_async
 from replica.client.errors import Compacted
+from replica.gateways.etcd import watch as service
 from replica.rpc import Channel
 from replica.wire.etcd import rpc_pb2 as pb
 from tests.support.etcd import RESPONSE_BYTES_MAX, StreamClient, call
@@ -127,3 +129,18 @@ async def test_progress_is_withheld_while_a_watch_starts_in_the_future(channel):
         await put(channel, b"k")
     first = await watching.next()
     assert first.header.revision > revision
+
+
+@pytest.mark.heavy
+async def test_one_stream_holds_5000_watches_and_their_event_is_converted_once(channel, monkeypatch):
+    monkeypatch.setattr(service, "_event", Mock(wraps=service._event))
+    watching, ids = StreamClient(channel), [-7, 1 << 62, *range(1, 4999)]
+    for id_ in ids:
+        watching.ask(create_request=pb.WatchCreateRequest(key=b"k", watch_id=id_))
+    assert [(await watching.next()).watch_id for _ in ids] == ids
+    other = await watch(channel, key=b"k")
+    await put(channel, b"k")
+    events = (await other.next()).events
+    responses = [await watching.next() for _ in ids]
+    assert [(each.watch_id, each.events) for each in responses] == [(id_, events) for id_ in ids]
+    assert service._event.call_count == 1
