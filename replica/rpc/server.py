@@ -40,6 +40,9 @@ AcceptHttp = Callable[[Link, HttpStream, Request], Receiver]
 
 BACKLOG: Final = 1024
 
+ACCEPTS_PER_ITERATION: Final = 16
+"""After a failover, all clients reconnect at once. Their handshakes must not hold up the new leader's heartbeats."""
+
 
 class ListenError(OSError):
     """The server cannot listen on an address."""
@@ -178,7 +181,7 @@ class Server:
 
     def _accept_connections(self, listener: socket.socket, contexts: Contexts | None) -> None:
         loop = asyncio.get_running_loop()
-        for _ in range(BACKLOG):
+        for _ in range(ACCEPTS_PER_ITERATION):
             try:
                 sock, _address = listener.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):

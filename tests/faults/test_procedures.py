@@ -175,7 +175,9 @@ def test_the_watches_resume_after_every_replica_was_cut_off(program, tmp_path, m
             counters_of(admin.metrics(each, access=cluster.access))["synod_watches"] for each in cluster.endpoints
         )
 
-    with running_cluster(tmp_path / "cluster", tls=secure, node={"enable_fault_injection": True, "etcd": {"enabled": True}}) as cluster:
+    with running_cluster(
+        tmp_path / "cluster", tls=secure, node={"enable_fault_injection": True, "etcd": {"enabled": True}}
+    ) as cluster:
         flags = enable_authentication(cluster, monkeypatch) if secure else []
         with go.running_load([program, "-ttl", "600", *flags]) as request:
             scenario = Scenario(cluster, request)

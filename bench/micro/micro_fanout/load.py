@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import sys
 from collections.abc import Awaitable, Callable
 from typing import Final
@@ -17,6 +18,9 @@ KEYS_PER_TRANSACTION: Final = 100
 TTL_S: Final = 30
 STEP_TIMEOUT_S: Final = 300
 POLL_S: Final = 0.1
+
+STALL_S: Final = 30.0
+"""Hundreds of clients share this process. With the default, they would take their own backlog for silent replicas."""
 
 
 async def _each(count: int, work: Callable[[int], Awaitable[object]]) -> None:
@@ -51,7 +55,7 @@ class Load:
         async def one(number: int) -> None:
             first = number % len(self._endpoints)  # spreads the watches over the replicas
             endpoints = ",".join(self._endpoints[first:] + self._endpoints[:first])
-            store = connect_async(endpoints, timeout_s=STEP_TIMEOUT_S)
+            store = connect_async(endpoints, timeout_s=STEP_TIMEOUT_S, stall_s=STALL_S)
             self._clients.append(store)
             await store.get("hot")
 
@@ -143,4 +147,5 @@ async def main(endpoints: str) -> None:
 
 
 if __name__ == "__main__":
+    gc.disable()  # a collection would pause all clients at once
     run(main(sys.argv[1]))

@@ -45,6 +45,8 @@ async def drain(node, monkeypatch):
     """Drain a replica, and let the time pass after which one that is not ready counts as cut off."""
     async with admin(node) as stub:
         await stub.Drain(wire.DrainRequest())
+    await node._gateway.store.read_barrier()  # the successor has won its election
+    await eventually(lambda: node.housekeeper.monitor.in_contact, "the link to the successor")
     monkeypatch.setattr(housekeeping, "ISOLATED_S", 0)
     await node.housekeeper.poll()
 
