@@ -11,6 +11,7 @@ from operator import itemgetter
 from typing import Final
 
 from .history import History
+from .operations import WatchBatch
 from .steps import SCANNED_KEYS_PER_COST
 from .watch_events import WatchCursor, WatchFilter, WatchPage, build_watch_page, read_watch_page
 
@@ -101,8 +102,10 @@ class SortedChanges:
         while True:
             revisions = block.find(selection, place.after)
             history.meter.records += 1
-            if revisions or (unfinished and not block.end.writes):
+            if revisions:
                 break
+            if unfinished and not block.end.writes:
+                return WatchPage(block.end, [WatchBatch(place.after + 1, ())])
             place = block.end
             # A watch that read on alone would evict the blocks that the watches behind it need next.
             if (following := self._cached(place)) is None or history.meter.cost >= self._cost_max:

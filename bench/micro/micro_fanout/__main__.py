@@ -70,7 +70,9 @@ def measure(cluster: Cluster, request: Callable[[str], Any], steps: dict[str, st
             cluster.kill(victim)
         request(command)
         rows[name] = _cpu_s(processes.values()) - before
-        sys.stderr.write(f"  {name}: {rows[name]:.2f} CPU s in {time.monotonic() - began:.1f} s, term {_term(cluster)}\n")
+        sys.stderr.write(
+            f"  {name}: {rows[name]:.2f} CPU s in {time.monotonic() - began:.1f} s, term {_term(cluster)}\n"
+        )
     request("verify 0")
     return rows | {ELECTIONS: _term(cluster) - first_term}
 

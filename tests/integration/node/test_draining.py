@@ -60,7 +60,7 @@ async def test_a_client_that_knows_only_a_drained_replica_is_redirected(tmp_path
         node.engine.availability.set(Condition.DRAINED)
         with monkeypatch.context() as later:
             later.setattr(housekeeping, "ISOLATED_S", 0)
-            await eventually(lambda: node.engine.access.cut_off, "the replica has not been ready for long")
+            await node.housekeeper.poll()  # the replica has not been ready for long
         with pytest.raises(RequestRejected, match="is drained"):
             await attach(node, token=token, nonce=b"")
         address = cluster.members[node.engine.config.replica][1]
