@@ -32,6 +32,7 @@ FUZZ_ARGS ?=
 MODEL_ARGS ?=
 PEERS_ARGS ?=
 FIGURES_ARGS ?=
+BENCH_ARGS ?=
 # MLflow is measured on the same interpreter as Synod, which that of .peers need not be.
 MLFLOW_VENV ?= $(VENV)-mlflow
 
@@ -49,6 +50,10 @@ help: ## show this list
 .PHONY: demo
 demo: $(VENV)/.stamp-demo ## real metadata calls from three regions under two protocols, a lost region, a verdict and a report
 	@$(BIN)/synod bench suite demo --only metadata --only region-loss --brief
+
+.PHONY: bench
+bench: $(VENV)/.stamp-demo ## five Paxos variants in containers, on a shaped network, under metadata calls; repeat it to resume
+	@$(BIN)/synod bench suite variants --resume --brief $(BENCH_ARGS)
 
 # Every test module is in one area.
 AREAS := protocols store network deploy metadata tracking console datasets bench project
@@ -113,6 +118,11 @@ test-last-release: $(VENV)/.stamp-dev ## a subset of the last release's own test
 	@env -u PYTHONDONTWRITEBYTECODE SHORT_SWEEPS=1 $(BIN)/python -m tests.last_release --tmpfs -n $(WORKERS) \
 		--dist worksteal $(PYTEST_ARGS)
 
+.PHONY: test-make-bench
+test-make-bench: $(VENV)/.stamp-dev ## a short form of `make bench`, with the build of its image; skipped without Docker
+	@if docker version >/dev/null 2>&1; then tests/support/base_image.sh python:3.14-slim-bookworm; fi
+	@env -u PYTHONDONTWRITEBYTECODE $(BIN)/python -m pytest -rs tests/integration/bench/test_make_bench.py
+
 .PHONY: test-all
 test-all: $(VENV)/.stamp-dev ## every test, the slow ones and those for Docker or an emulator included
 	@$(BIN)/python -m pytest $(PYTEST_ARGS)
@@ -137,6 +147,7 @@ check: $(VENV)/.stamp-dev ## format, lint, types, import rules, generated code, 
 	$(BIN)/mypy -p synod -p replica -p bench -p deploy
 	$(BIN)/lint-imports
 	$(BIN)/python scripts/check_protos.py
+	$(BIN)/python scripts/docs_reference.py --check
 	$(BIN)/python scripts/vocabulary.py
 	$(BIN)/python scripts/complexity.py
 
@@ -159,9 +170,10 @@ screenshots: $(VENV)/.stamp-dev ## retake the pictures of the console and of a r
 	$(BIN)/python scripts/screenshots.py
 
 .PHONY: format
-format: $(VENV)/.stamp-dev ## format the code and repair what can be repaired
+format: $(VENV)/.stamp-dev ## format the code, repair what can be repaired, and regenerate the manual's references
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
+	$(BIN)/python scripts/docs_reference.py
 
 .PHONY: protos
 protos: ## generate replica/wire from protos/

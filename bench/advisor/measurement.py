@@ -7,6 +7,7 @@ from typing import Any, Final
 
 import msgspec
 
+from bench.report.views import PointView
 from bench.results import RunResult, weighted_latencies
 from bench.suites.config import Suite, parse_suite
 
@@ -24,7 +25,7 @@ FAILOVER_S: Final = 10.0
 
 
 class RegionLoss(msgspec.Struct, frozen=True, kw_only=True):
-    """The measured effect of killing all replicas of a region."""
+    """The measured effect of powering off all replicas of a region."""
 
     region: str
     pause_ms: float | None
@@ -77,9 +78,9 @@ def build_suite(
             regions = scenario.topology.regions.names if candidate.placed else candidate.regions
             names.append(f"loss-{regions.index(region) + 1}")
             experiments[names[-1]] = common | {
-                "title": f"The replicas in {region} are killed",
+                "title": f"The replicas in {region} lose power",
                 "load": load | {"seconds": 1 + FAILOVER_S + max(2.0, seconds / 2)},
-                "faults": [{"kind": "kill", "region": region, "at_s": WARM_UP_S + 1}],
+                "faults": [{"kind": "power-off", "region": region, "at_s": WARM_UP_S + 1}],
                 "repetitions": 1,
             }
         shape: dict[str, Any] = {"leader": candidate.leader, "options": candidate.cluster_options}
@@ -99,12 +100,18 @@ def build_suite(
     )
 
 
+def steady_runs(candidate: Candidate, all_runs: Sequence[RunResult]) -> PointView:
+    """Return a candidate's runs with all regions up."""
+    runs = [run for run in all_runs if (run.deployment.label, run.experiment) == (candidate.label, STEADY)]
+    return PointView(label=candidate.label, value="", runs=runs)
+
+
 def summarize_runs(scenario: Scenario, candidate: Candidate, all_runs: Sequence[RunResult]) -> Measurement:
     """Return a candidate's measurement. Any run that failed or was not verified disqualifies it."""
     runs = [run for run in all_runs if run.deployment.label == candidate.label]
     if problem := next(filter(None, map(_problem, runs)), ""):
         return Measurement(problem=problem)
-    steady = [run for run in runs if run.experiment == STEADY]
+    steady = steady_runs(candidate, runs).runs
     region = critical_region(candidate)
     loss = next((_loss(scenario, region, run) for run in runs if run.experiment != STEADY), None)
     if not steady or (scenario.survive_regions and loss is None):
@@ -131,7 +138,7 @@ def _problem(run: RunResult) -> str:
         return f"a run failed: {run.failure.reason}"
     if not run.verdict.good:
         return f"a run {'violated consistency' if run.verdict.bad else 'could not be checked'}: {run.verdict.said}"
-    if run.experiment == STEADY and (failed := run.summary.failed + run.summary.unknown):
+    if run.experiment == STEADY and (failed := run.summary.unsuccessful):
         return f"{failed} calls failed with all regions up"
     return next((f"a fault could not be injected: {fault.error}" for fault in run.faults if fault.error), "")
 
@@ -155,6 +162,6 @@ def _loss(scenario: Scenario, region: str, run: RunResult) -> RegionLoss:
         region=region,
         pause_ms=max((fault.pause_ms for fault in run.faults if fault.pause_ms is not None), default=None),
         slowest_ms=run.summary.max_ms,
-        failed_calls=run.summary.failed + run.summary.unknown,
+        failed_calls=run.summary.unsuccessful,
         mean_ms=sum(parts_ms) if len(parts_ms) == len(scenario.clients) else None,
     )

@@ -58,10 +58,10 @@ async def measure(plan: Plan, target: Target, run: RunResult, *, ceiling: float,
             timeline = make_timeline(plan.experiment.faults, target.cluster)
         elif plan.experiment.faults and isinstance(target, PluginTarget):
             timeline = Timeline(parse_faults(plan.experiment.faults), PluginMembers(target))
-        probe = Probe(target)
+        probe = Probe(target, timeline)
         outputs, window = await generate(stack, plan, target, shaper, timeline=timeline, probe=probe)
         run.faults = target.fault_events() if timeline is None else timeline.events()
-        await _record_link_warnings(plan, run, shaper)
+        _record_link_warnings(plan, run, shaper)
     run.stages, run.resources, run.counters = probe.stages, probe.resources, probe.counters
     run.leader, run.leader_at_end = probe.leader, probe.leader_at_end
     if probe.clocks:
@@ -113,6 +113,9 @@ async def _set_up_network(plan: Plan, target: Target, run: RunResult) -> Shaper 
     if hosts is None:
         return None
     shaper = Shaper(hosts)
+    if plan.shares_deployment and hosts.layout.places and plan.regions in target.measured_networks:
+        run.network = replace(target.measured_networks[plan.regions])  # in containers, measuring takes seconds
+        return shaper
     if plan.shape.runtime != "process":
         refused = await run_to_completion(hosts.place_clients, plan.regions)
         if refused:
@@ -126,17 +129,22 @@ async def _set_up_network(plan: Plan, target: Target, run: RunResult) -> Shaper 
     run.network.congestion_control = await asyncio.to_thread(hosts.congestion_control)
     if run.network.shaper == "transport" and target.cluster is not None:
         run.network.fallback = "; ".join(note for note in target.cluster.notes if note != MESSAGE_LOSS)
+    if plan.shares_deployment:
+        target.measured_networks[plan.regions] = replace(run.network)
     return shaper
 
 
-async def _record_link_warnings(plan: Plan, run: RunResult, shaper: Shaper | None) -> None:
+def _record_link_warnings(plan: Plan, run: RunResult, shaper: Shaper | None) -> None:
     """Record in which ways the links did not behave like real ones."""
     if run.network is None or not plan.shape.topology:
         return
-    if run.network.shaper in {"transport", "simulated"} and load_topology(plan.shape.topology).lossy:
+    topology = load_topology(plan.shape.topology)
+    is_limited = any(link.bandwidth_mbit_s for link in (topology.link, *topology.links.values()))
+    run.network.drops_packets = topology.lossy or is_limited
+    if run.network.shaper in {"transport", "simulated"} and topology.lossy:
         run.network.message_loss = MESSAGE_LOSS
     if shaper is not None:
-        run.network.relay_lag = await shaper.relay_lag()
+        run.network.relay_lag = shaper.relay_lag
 
 
 async def generate(
@@ -172,6 +180,8 @@ async def generate(
         if timeline is not None:
             await timeline.start(window.start)
         outputs = await pool.finish(plan.load.timeout_s)
+        if shaper is not None:
+            await shaper.end_load()
         if probe is not None and target.cluster is not None and plan.shape.hosts:
             probe.clocks = clock_records(pool.offsets, specs, target.cluster.layout)
         if watching is not None:
@@ -284,7 +294,7 @@ def _summarize(plan: Plan, run: RunResult, outputs: list[GeneratorResult], windo
 class Probe:
     """Samples stage times, resource usage and the leader at both ends of the measurement interval."""
 
-    def __init__(self, target: Target) -> None:
+    def __init__(self, target: Target, timeline: Timeline | None = None) -> None:
         self.stages: list[Stage] = []
         self.resources: list[Resources] = []
         self.counters: dict[str, int] = {}
@@ -294,7 +304,7 @@ class Probe:
         self._target = target
         self._observer: Observer | None = None
         if target.cluster is not None:
-            self._observer = Observer(target.cluster)
+            self._observer = Observer(target.cluster, timeline.unreachable if timeline else ())
 
     async def watch(self, window: Window) -> None:
         await asyncio.sleep(max(0.0, window.measured_from - time.monotonic()))

@@ -88,8 +88,7 @@ class DockerDriver(Driver):
                 "tls: the container's user cannot read the keys in the cluster's directory: mount certificates and "
                 "configure `security` in a Compose file of your own, or use another driver"
             )
-        docker("version", "--format", "{{.Server.Version}}")
-        _compose_program()
+        require_engine()
         if not _has_image(layout.image):
             raise DriverError(
                 f"image {layout.image} is missing: `synod cluster image` builds it, --image names another"
@@ -255,6 +254,12 @@ class DockerDriver(Driver):
             raise DriverError(f"replica {replica.replica} is not running")
 
 
+def require_engine() -> None:
+    """Raise `DriverError` unless the Docker engine answers and Compose is installed."""
+    docker("version", "--format", "{{.Server.Version}}")
+    _compose_program()
+
+
 def container_command(layout: ClusterLayout, replica: ReplicaLayout) -> list[str]:
     """Return the command line of a replica in a container, starting with the program."""
     if layout.system == "etcd":
@@ -341,7 +346,8 @@ def compose(layout: ClusterLayout) -> str:
                 '    cap_drop: ["ALL"]',
                 *network,
             ]
-            network = [f'    network_mode: "service:network-{replica.replica}"']
+            # Each health check starts an interpreter, which takes the CPU from the relay on a small machine.
+            network = [f'    network_mode: "service:network-{replica.replica}"', '    healthcheck: {"disable": true}']
         lines += [
             f"  replica-{replica.replica}:",
             f"    image: {json.dumps(layout.replica_image)}",

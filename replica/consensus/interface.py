@@ -87,6 +87,7 @@ from typing import Protocol as TypingProtocol
 import msgspec
 
 from .links import LinkHealth, unmeasured_links
+from .notices import ElectionNotice
 
 ReplicaId: TypeAlias = int
 """A replica's id, 1 or greater. Never reused, even after the replica is removed."""
@@ -540,6 +541,8 @@ class Effects(msgspec.Struct):
     snapshot_wish: SnapshotWish | None = None
     installs: list[Install] = msgspec.field(default_factory=list)
     answers: list[Answer] = msgspec.field(default_factory=list)
+    notices: tuple[ElectionNotice, ...] = ()
+    """Optional explanations of elections, which the replica logs and counts."""
 
 
 # ----------------------------------------------------------------------------------------------------- capabilities
@@ -628,6 +631,10 @@ class DiskHealth(msgspec.Struct):
     """This replica should not campaign, because a quorum of the others has healthier disks."""
     stalled: bool = False
     """Pending writes may never complete, so a leadership transfer must not wait for them."""
+    proposal_bytes_max: int = 1 << 62
+    """The driver holds back `Proposed` while more bytes of commands than this wait for the disk. A leader should do the
+    same with the commands that its peers forward.
+    """
 
 
 def base_feature_level() -> int:
