@@ -41,6 +41,9 @@ AcceptHttp = Callable[[Link, HttpStream, Request], Receiver]
 
 BACKLOG: Final = 1024
 
+ACCEPTS_PER_ITERATION: Final = 16
+"""After a failover, all clients reconnect at once. Their handshakes must not hold up the new leader's heartbeats."""
+
 
 class ListenError(OSError):
     """The server cannot listen on an address."""
@@ -183,7 +186,7 @@ class Server:
 
     def _accept_connections(self, listener: socket.socket, contexts: Contexts | None) -> None:
         loop = asyncio.get_running_loop()
-        for _ in range(BACKLOG):
+        for _ in range(ACCEPTS_PER_ITERATION):
             try:
                 sock, _address = listener.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
@@ -232,21 +235,25 @@ class Server:
 
     # --------------------------------------------------------------------------------------------------------- stopping
 
-    async def stop(self, grace: float | None = None) -> None:
-        """Stop accepting calls, give running ones ``grace`` seconds to finish, and close all connections.
-
-        When this returns, no socket is left.
-        """
+    def shut_down(self) -> None:
+        """Stop listening, and ask the clients to send new calls elsewhere (GOAWAY). Running calls continue."""
         loop = asyncio.get_running_loop()
         for listener in self._listeners:
             loop.remove_reader(listener)
             listener.close()
         self._listeners.clear()
-        handshakes = list(self._handshakes)
-        for task in handshakes:
+        for task in self._handshakes:
             task.cancel()
         for link in list(self._links):
             link.connection.shut_down()
+
+    async def stop(self, grace: float | None = None) -> None:
+        """Stop accepting calls, give running ones ``grace`` seconds to finish, and close all connections.
+
+        When this returns, no socket is left.
+        """
+        handshakes = list(self._handshakes)
+        self.shut_down()
         if self._links and grace:
             await asyncio.wait([link.lost for link in self._links], timeout=grace)
         for link in list(self._links):
