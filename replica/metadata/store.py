@@ -18,7 +18,6 @@ from replica.metadata.assets.references import Resolver
 from replica.metadata.assets.versions import AssetStore
 from replica.metadata.attempts.reader import AttemptReader
 from replica.metadata.attempts.resume import ResumedRun, resume_run
-from replica.metadata.attempts.version_metrics import VersionMetrics
 from replica.metadata.backend import Backend
 from replica.metadata.bulk_load import Load
 from replica.metadata.delegation import delegate, facade, internal
@@ -44,6 +43,7 @@ from replica.metadata.query.indexes import IndexSelector
 from replica.metadata.query.lineage import LineageWalker
 from replica.metadata.query.pages import PageScanner
 from replica.metadata.query.run_table import RunTableReader
+from replica.metadata.scores.version_metrics import VersionMetrics
 from replica.metadata.space.deleter import Deleter
 from replica.metadata.space.gc import GarbageCollector
 from replica.metadata.space.usage import UsageReader

@@ -265,8 +265,8 @@ def versions(*, name: str | None, order_by: str | None, at: int | None, as_json:
 
 def _print_versions(found: list[Artifact], order_by: str | None) -> None:
     """Print versions, with the steps and as many of the first metrics as fit in `TABLE_COLUMNS_MAX`."""
-    from replica.metadata.attempts.version_metrics import ordered_metric
     from replica.metadata.metrics.ranking import METRICS_SHOWN, rank_metrics
+    from replica.metadata.scores.version_metrics import ordered_metric
 
     headings, rows = ["VERSION", "STATE", "ID", "TIME", "URI", "DIGEST"], [[*_version(each)] for each in found]
     sorted_by = ordered_metric(order_by or "version")

@@ -17,17 +17,17 @@ from replica.console.tables.related import read_summaries
 from replica.metadata import Artifact, Asset, AsyncMetadata, Execution, NotFound, ProtectionRule
 from replica.metadata.assets.models import ModelHead
 from replica.metadata.assets.stages import stage_of
-from replica.metadata.attempts.version_metrics import (
-    VersionMetrics,
-    describe_doubt,
-    ordered_metric,
-    sort_versions,
-)
 from replica.metadata.index.definitions import Partition
 from replica.metadata.index.view import View
 from replica.metadata.metrics.ranking import METRICS_SHOWN, rank_metrics
 from replica.metadata.model import DESCRIPTION_TAG, MODEL_STAGE_TAG
 from replica.metadata.query.indexed_models import IndexedModels
+from replica.metadata.scores.version_metrics import (
+    VersionMetrics,
+    describe_doubt,
+    ordered_metric,
+    sort_versions,
+)
 from replica.metadata.storage.keys import EdgeCode
 
 T = TypeVar("T")

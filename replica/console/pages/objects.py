@@ -20,9 +20,9 @@ from replica.console.rendering import build_url, object_url, redirect, render_pa
 from replica.console.tables.columns import FORK_TAGS, SYSTEM_TAGS, is_internal, note_tag
 from replica.console.tables.related import for_display, read_summaries
 from replica.metadata import AsyncMetadata, Edge, Execution, TypeDef
-from replica.metadata.attempts.version_metrics import VersionMetrics
 from replica.metadata.model import EXPERIMENT, FILE_TYPE, AnyObject, MetricSummary
 from replica.metadata.query.plan import RelatedData
+from replica.metadata.scores.version_metrics import VersionMetrics
 from replica.metadata.storage.keys import type_number
 from replica.metadata.tracking.capture.logs import tracebacks_of
 

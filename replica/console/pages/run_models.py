@@ -7,13 +7,13 @@ from typing import Final
 
 import msgspec
 
-from replica.metadata.attempts.version_metrics import (
+from replica.metadata.metrics.ranking import METRICS_SHOWN, rank_metrics
+from replica.metadata.model import MODEL_TYPE, PURGED, AnyObject, Artifact
+from replica.metadata.scores.version_metrics import (
     describe_doubt,
     ordered_metric,
     sort_versions,
 )
-from replica.metadata.metrics.ranking import METRICS_SHOWN, rank_metrics
-from replica.metadata.model import MODEL_TYPE, PURGED, AnyObject, Artifact
 
 NEWEST: Final = "-version"
 

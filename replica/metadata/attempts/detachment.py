@@ -13,7 +13,6 @@ from replica.metadata.attempts.cut_off import split_cut_off
 from replica.metadata.attempts.forks import ATTEMPT_TAG, SOURCE_TAG, STEP_TAG, link_tags
 from replica.metadata.attempts.history import UNKNOWN, HistoryEdit, RunHistory, edit_history, sort_entries
 from replica.metadata.attempts.key_lookup import external_id_for
-from replica.metadata.attempts.later_values import merge_notes, notes_of, with_later_values
 from replica.metadata.attempts.media import (
     ATTEMPT_PROPERTY,
     DEFAULT_STEP_PROPERTY,
@@ -42,6 +41,7 @@ from replica.metadata.model import (
 from replica.metadata.objects.file_registry import path_of
 from replica.metadata.objects.params import put_params
 from replica.metadata.results import RunAttempt
+from replica.metadata.scores.later_values import merge_notes, notes_of, with_later_values
 from replica.metadata.storage.keys import EdgeCode
 from replica.metadata.storage.transaction import TransactionBuilder
 

@@ -173,4 +173,4 @@ class End(msgspec.Struct, frozen=True, array_like=True, tag=5):
     fenced: bool = False
     """The process may have lost its lease and must not reclaim it: publish only if the lease still exists."""
     notes: dict[str, dict[str, float]] = {}
-    """What the run's completion says about its versions (`attempts.later_values`)."""
+    """What the run's completion says about its versions (`scores.later_values`)."""

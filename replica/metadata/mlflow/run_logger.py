@@ -15,7 +15,6 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
-from replica.metadata.attempts.version_metrics import output_role
 from replica.metadata.backend import Backend
 from replica.metadata.identifiers import MODEL_PREFIX, PARENT_TAG
 from replica.metadata.lifecycle.editing import ANCESTORS_MAX
@@ -45,6 +44,7 @@ from replica.metadata.model import DATASET_REFERENCE_TYPE, EdgeKind, Execution, 
 from replica.metadata.objects.params import decode_param, write_params
 from replica.metadata.objects.spellings import format_param, parse_param, spelling_of
 from replica.metadata.objects.tags import TAG_BYTES_MAX, TRANSACTION_CHARACTERS, decode_tag, split_tags
+from replica.metadata.scores.version_metrics import output_role
 from replica.metadata.storage.transaction import OPERATIONS_MAX, TransactionBuilder
 
 MODEL_HISTORY_TAG: Final = "mlflow.log-model.history"

@@ -7,7 +7,6 @@ from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from replica.client import KeyValue
-from replica.metadata.attempts.version_metrics import output_step
 from replica.metadata.backend import Backend
 from replica.metadata.identifiers import DEFAULT_EXPERIMENT_ID, MODEL_PREFIX, PARENT_TAG, mlflow_experiment_id
 from replica.metadata.metrics.summaries import latest_points
@@ -30,6 +29,7 @@ from replica.metadata.model import EXPERIMENT, LOGGED_MODEL_TYPE, AnyObject, Art
 from replica.metadata.objects.params import decode_param
 from replica.metadata.objects.spellings import format_param
 from replica.metadata.objects.tags import decode_tag_pair
+from replica.metadata.scores.version_metrics import output_step
 from replica.metadata.storage.keys import EdgeCode, trailing_id, type_number
 
 READ_RUNS: Final = 256

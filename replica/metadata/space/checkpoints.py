@@ -15,11 +15,7 @@ from msgspec.structs import replace
 from replica.metadata.assets.file_tree import to_layer
 from replica.metadata.assets.ordering import sort_outputs
 from replica.metadata.attempts.cut_off import NEXT_STEP_PROPERTY, split_cut_off
-from replica.metadata.attempts.intervals import best_neighbours, find_foreign_copies, intervals_of
-from replica.metadata.attempts.readings import possible_values
 from replica.metadata.attempts.records import read_attempts, with_creator
-from replica.metadata.attempts.stray_values import StrayValues, is_unaligned, read_stray_values
-from replica.metadata.attempts.version_metrics import VersionMetrics
 from replica.metadata.backend import Backend
 from replica.metadata.errors import InvalidValue, logger
 from replica.metadata.lifecycle.legacy import guess_output_orders, guess_restored_outputs
@@ -35,6 +31,10 @@ from replica.metadata.model import (
     Best,
     asset_name_of,
 )
+from replica.metadata.scores.intervals import best_neighbours, find_foreign_copies, intervals_of
+from replica.metadata.scores.readings import possible_values
+from replica.metadata.scores.stray_values import StrayValues, is_unaligned, read_stray_values
+from replica.metadata.scores.version_metrics import VersionMetrics
 from replica.metadata.storage.file_paths import enclosing_paths
 from replica.metadata.storage.keys import EdgeCode
 
@@ -194,7 +194,7 @@ def best_candidates(
     name: str,
     direction: Best,
 ) -> list[int]:
-    """Return the index of the best checkpoint, and those of others that may be the best (`tracking.attribution`)."""
+    """Return the index of the best checkpoint, and those of others that may be the best (`scores.attribution`)."""
     best = best_index(metrics, name, direction)
     validated = [{**own, **each.get(VALIDATED_PROPERTY, {})} for own, each in zip(metrics, properties, strict=True)]
     # A checkpoint that is still waiting for its own value must not displace the best of those that have theirs.

@@ -31,6 +31,8 @@ from replica.metadata.model import TRACEBACK_TAGS, UNALIGNED_PROPERTY, Artifact,
 from replica.metadata.objects.params import PARAMS_MAX, batches, flatten
 from replica.metadata.objects.tags import TAGS_MAX, GivenTags, convert_tags
 from replica.metadata.properties import validate_custom
+from replica.metadata.scores.call_order import NO_CALL
+from replica.metadata.scores.version_series import MODEL_METRICS_MAX
 from replica.metadata.space.deleter import validate_keep_best, validate_retention
 from replica.metadata.storage.addresses import artifact_location
 from replica.metadata.storage.artifact_root import RootAccess, named_target
@@ -47,13 +49,11 @@ from replica.metadata.tracking.artifacts.files import (
 )
 from replica.metadata.tracking.artifacts.images import sole_element
 from replica.metadata.tracking.artifacts.media import MediaEncoder
-from replica.metadata.tracking.call_order import NO_CALL
 from replica.metadata.tracking.capture.redaction import REDACTED, TextMask, find_secrets, redact
 from replica.metadata.tracking.saved_versions import SavedVersions
 from replica.metadata.tracking.settings import logger
 from replica.metadata.tracking.spooling.records import Checkpoint, Input, LoggedFile, Params, Points, Tags
 from replica.metadata.tracking.spooling.spool import LogKind, LogWriter
-from replica.metadata.tracking.version_series import MODEL_METRICS_MAX
 
 NAMES_CACHED_MAX: Final = 100_000
 PROBLEMS_SHOWN: Final = 5

@@ -14,12 +14,12 @@ from replica.metadata.assets.aliases import decode_stamp
 from replica.metadata.assets.ordering import Stamp
 from replica.metadata.attempts.forks import SOURCE_TAG
 from replica.metadata.attempts.history import RunHistory
-from replica.metadata.attempts.version_metrics import VersionMetrics
 from replica.metadata.batching import batched
 from replica.metadata.lifecycle.experiments import read_former_names
 from replica.metadata.metrics.bulk_reader import BulkPointReader
 from replica.metadata.model import EXPERIMENT, LOGGED_MODEL_TYPE, AnyObject, Artifact, Execution, Kind, Point, Version
 from replica.metadata.objects.params import read_params
+from replica.metadata.scores.version_metrics import VersionMetrics
 from replica.metadata.storage.codec import stored_custom
 from replica.metadata.storage.holds import hold_revisions
 from replica.metadata.storage.keys import KIND_AT_SOURCE, NONCE_BIT, trailing_id

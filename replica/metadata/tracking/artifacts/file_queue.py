@@ -14,8 +14,8 @@ from typing import Any, Final, TypeAlias
 from weakref import WeakSet
 
 from replica.client.errors import Unavailable
-from replica.metadata.attempts.stray_values import is_borrowed
 from replica.metadata.lifecycle.records import MEDIA_FORMAT, RETENTION_FORMAT
+from replica.metadata.scores.stray_values import is_borrowed
 from replica.metadata.space.checkpoints import best_candidates, checkpoint_directory
 from replica.metadata.tracking.artifacts.file_copies import FileCopies
 from replica.metadata.tracking.artifacts.file_uploader import (

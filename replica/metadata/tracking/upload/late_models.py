@@ -15,14 +15,14 @@ import msgspec
 from replica.metadata.assets.aliases import decode_change, decode_stamp
 from replica.metadata.assets.ordering import AliasChange, Stamp
 from replica.metadata.assets.references import LATEST
-from replica.metadata.attempts.later_values import move_notes
 from replica.metadata.attempts.records import StoredAttempt
-from replica.metadata.attempts.version_metrics import VersionMetrics
 from replica.metadata.backend import Backend
 from replica.metadata.errors import WrongState
 from replica.metadata.lifecycle.legacy import guess_alias_change
 from replica.metadata.lifecycle.records import Header
 from replica.metadata.model import MODEL_TYPE, PUBLISHED, Artifact, OutputPosition, now_ms
+from replica.metadata.scores.later_values import move_notes
+from replica.metadata.scores.version_metrics import VersionMetrics
 from replica.metadata.space.checkpoints import best_candidates
 from replica.metadata.storage.keys import EdgeCode
 from replica.metadata.storage.pin_records import PointerName

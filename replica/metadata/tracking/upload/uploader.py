@@ -25,7 +25,6 @@ from replica.metadata.attempts.creation import built_in_types, create_run, prepa
 from replica.metadata.attempts.forks import without_required_source
 from replica.metadata.attempts.history import encode_params
 from replica.metadata.attempts.late_attempts import merge_late_attempts
-from replica.metadata.attempts.later_values import move_notes, store_choice
 from replica.metadata.attempts.media import (
     ATTEMPT_PROPERTY,
     DEFAULT_STEP_PROPERTY,
@@ -64,6 +63,7 @@ from replica.metadata.model import (
 )
 from replica.metadata.objects import staging
 from replica.metadata.objects.params import put_params, write_params
+from replica.metadata.scores.later_values import move_notes, store_choice
 from replica.metadata.space.checkpoints import Retention, read_superseded, without_cut_off
 from replica.metadata.space.deleter import default_policy, delete_selection
 from replica.metadata.space.planner import Scope

@@ -10,7 +10,6 @@ from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from replica.metadata.attempts.version_metrics import output_role
 from replica.metadata.errors import AlreadyExists
 from replica.metadata.identifiers import EXPERIMENT_PREFIX, MODEL_PREFIX, PARENT_TAG, mlflow_experiment_id
 from replica.metadata.lifecycle.experiments import write_membership
@@ -36,6 +35,7 @@ from replica.metadata.objects.spellings import parse_param, spelling_of
 from replica.metadata.objects.tags import decode_tag
 from replica.metadata.objects.types import RUN_PROPERTIES
 from replica.metadata.properties import merge_properties
+from replica.metadata.scores.version_metrics import output_role
 from replica.metadata.storage.keys import EdgeCode
 from replica.metadata.storage.transaction import TransactionBuilder
 from replica.metadata.transfer.mlflow.artifacts import ArtifactCopier

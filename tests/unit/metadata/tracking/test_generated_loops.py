@@ -4,9 +4,9 @@ import random
 
 import pytest
 
-from replica.metadata.attempts.intervals import INTERVALS_PROPERTY
-from replica.metadata.attempts.readings import READINGS_PROPERTY, choose_metrics, readings_of
-from replica.metadata.attempts.stray_values import is_borrowed
+from replica.metadata.scores.intervals import INTERVALS_PROPERTY
+from replica.metadata.scores.readings import READINGS_PROPERTY, choose_metrics, readings_of
+from replica.metadata.scores.stray_values import is_borrowed
 from replica.metadata.space.checkpoints import best_candidates
 from replica.metadata.tracking.saved_versions import SavedVersions
 from replica.metadata.tracking.spooling.records import Checkpoint, LoggedFile, model_with_later_values

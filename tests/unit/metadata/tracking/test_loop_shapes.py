@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from replica.metadata.attempts.later_values import MOVED_MAX
+from replica.metadata.scores.later_values import MOVED_MAX
 from replica.metadata.tracking.artifacts.files import StorageUnreachable
 from tests.support import loop_shapes
 from tests.support.generated_loops import LOOPS

@@ -1,7 +1,7 @@
 """The two readings of a version whose metric was logged both before and after its save. No I/O.
 
 "Validate 0, save 1, validate 1" begins a loop that validates and then saves one step ahead, and also one that saves
-first after a baseline. Such a version records both values (`tracking.attribution`). One of them is shown and orders
+first after a baseline. Such a version records both values (`scores.attribution`). One of them is shown and orders
 the versions. That choice may be wrong, so **retention spares the best version of each reading**, and ordering warns.
 """
 

@@ -4,12 +4,12 @@ A value may have been measured on the version with its step, on the one saved be
 Two separate questions follow from that.
 
 **Which versions must retention spare?** All three, unless the steps decide the matter. A version records the values
-since the previous save for that (`_find_owner`, `attempts.intervals`).
+since the previous save for that (`_find_owner`, `scores.intervals`).
 
 **Which value does a version show?** The one that arrives at its step, its *own*. It also has a *claim* to the last
 value before its save. A value is *shared* if one version owns it and a later one claims it, as the second validation in
 "validate 0, save 1, validate 1, save 2". A version with an own value has two readings if it has a claim too, or shares
-that value (`attempts.readings`). It shows the earlier one once the loop has proved to validate first.
+that value (`scores.readings`). It shows the earlier one once the loop has proved to validate first.
 
 The table in ``tests/support/loop_shapes.py`` is the specification, and ``generated_loops.py`` beside it widens that.
 """
@@ -20,8 +20,8 @@ from typing import Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
-from replica.metadata.attempts.intervals import Owner
-from replica.metadata.tracking.call_order import NO_CALL, Call, Step
+from replica.metadata.scores.call_order import NO_CALL, Call, Step
+from replica.metadata.scores.intervals import Owner
 
 Claim: TypeAlias = Literal["same step", "other step"]
 """Where the value before a save was logged."""

@@ -1,6 +1,6 @@
 """The values of a ``keep_best`` metric that no version has received, as retention finds them in the run's curve.
 
-`tracking.keep_best_check` states the rule: a stray value may belong to any version that is waiting for its own. A
+`scores.keep_best_check` states the rule: a stray value may belong to any version that is waiting for its own. A
 process can apply that only to what it has logged itself. A later attempt, another rank or an evaluation job may
 validate a version too, so each version records that it was saved without its own value, and the curve has the rest.
 """

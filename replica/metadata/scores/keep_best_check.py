@@ -4,7 +4,7 @@ Until a version has a value from the caller or from its own step, it is *waiting
 step is *stray*. **A stray value may belong to any version that is waiting.** If there are both, the metric is
 *unaligned*: the process warns at its next save, before that purges anything, and retention spares both candidates.
 Either alone is harmless, as when a job saves more often than it validates, or the reverse. So is a loop in which every
-save follows a value: that is how people log validation by epoch and training by batch. `attempts.stray_values` applies
+save follows a value: that is how people log validation by epoch and training by batch. `scores.stray_values` applies
 the rule to the values of other processes.
 
 Nothing here changes a version's metrics.
@@ -17,9 +17,9 @@ from collections.abc import Callable, Collection, Sequence
 from typing import Any, Final
 
 from replica.metadata.model import BORROWED_PROPERTY, UNALIGNED_PROPERTY
-from replica.metadata.tracking.attribution import attribute
-from replica.metadata.tracking.call_order import NO_CALL, Call, Step
-from replica.metadata.tracking.version_series import SavedVersion, VersionSeries
+from replica.metadata.scores.attribution import attribute
+from replica.metadata.scores.call_order import NO_CALL, Call, Step
+from replica.metadata.scores.version_series import SavedVersion, VersionSeries
 
 _WARNINGS: Final = {
     "unaligned": (

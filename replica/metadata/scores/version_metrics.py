@@ -22,9 +22,6 @@ from replica.metadata.arguments import as_text, id_of
 from replica.metadata.assets.file_tree import is_within
 from replica.metadata.assets.ordering import sort_outputs
 from replica.metadata.attempts.cut_off import split_cut_off, stated_step
-from replica.metadata.attempts.intervals import has_doubtful_interval, without_intervals
-from replica.metadata.attempts.later_values import merge_notes, notes_of, with_later_values
-from replica.metadata.attempts.readings import choose_metrics, readings_of, with_readings
 from replica.metadata.attempts.records import (
     NO_FENCE,
     StoredAttempt,
@@ -32,7 +29,6 @@ from replica.metadata.attempts.records import (
     in_order,
     with_creator,
 )
-from replica.metadata.attempts.stray_values import is_unaligned
 from replica.metadata.backend import Backend
 from replica.metadata.batching import map_concurrently
 from replica.metadata.errors import InvalidValue, logger
@@ -51,6 +47,10 @@ from replica.metadata.model import (
     asset_name_of,
     end_time_of,
 )
+from replica.metadata.scores.intervals import has_doubtful_interval, without_intervals
+from replica.metadata.scores.later_values import merge_notes, notes_of, with_later_values
+from replica.metadata.scores.readings import choose_metrics, readings_of, with_readings
+from replica.metadata.scores.stray_values import is_unaligned
 from replica.metadata.storage.keys import EdgeCode, trailing_id
 
 

@@ -24,9 +24,9 @@ from msgspec.structs import replace
 
 from replica.client import KeyValue
 from replica.metadata.attempts.cut_off import NEXT_STEP_PROPERTY
-from replica.metadata.attempts.readings import Readings, choose_metrics, readings_of, with_readings
 from replica.metadata.backend import Backend
 from replica.metadata.model import PURGED, Artifact, asset_name_of
+from replica.metadata.scores.readings import Readings, choose_metrics, readings_of, with_readings
 from replica.metadata.storage.codec import encode
 from replica.metadata.storage.keys import ArchiveSection, EdgeCode
 from replica.metadata.storage.transaction import TransactionBuilder
