@@ -140,7 +140,7 @@ class Compacted(NotCommitted):
 class LeaseUnknown(NotCommitted):
     """The lease expired, was revoked, or never existed."""
 
-    advice = "grant another"
+    advice = "grant another with lease(); the lease of a key with ttl_s ends when that key is deleted or replaced"
 
 
 class LeaseExists(NotCommitted):

@@ -22,7 +22,7 @@ from replica.metadata.errors import InvalidValue, RunLost
 from replica.metadata.lifecycle.records import KEY_TAG, Attempt, Begin, DefaultName, Fork
 from replica.metadata.logged_run import Connection, LoggedRun, read_logs
 from replica.metadata.metrics.points import validate_step
-from replica.metadata.model import RUN_TYPE, Artifact, Execution, Promotion, Ref, now_ms
+from replica.metadata.model import DEFAULT_EXPERIMENT, RUN_TYPE, Artifact, Execution, Promotion, Ref, now_ms
 from replica.metadata.objects.tags import GivenTags, convert_tags
 from replica.metadata.properties import validate_name
 from replica.metadata.run_names import find_files
@@ -33,6 +33,7 @@ from replica.metadata.tracking.artifacts.files import fetch_files
 from replica.metadata.tracking.capture.provenance import provenance
 from replica.metadata.tracking.capture.system_metrics import SystemMonitor
 from replica.metadata.tracking.connections import CONNECTIONS
+from replica.metadata.tracking.file_stores import FILE_STORES
 from replica.metadata.tracking.links import announce
 from replica.metadata.tracking.manager import TTL_S
 from replica.metadata.tracking.processes.cells import CELLS
@@ -70,7 +71,10 @@ def connect(url: str | None = None, **options: Unpack[OptionFields]) -> Store:
         ...     store.put("message", "hello").revision
         1
     """
-    return Store(_url(url), make_options(_options(options)))
+    url, settings = _url(url), make_options(_options(options))
+    if scheme_of(str(url)) == "file":
+        return FILE_STORES.connect(url, settings, has_own_options=bool(options))
+    return Store(url, settings)
 
 
 def connect_async(url: str | None = None, **options: Unpack[OptionFields]) -> AsyncStore:
@@ -195,7 +199,7 @@ def start_run(
     location = _artifact_location(artifacts)
     step, run_tags = None if step is None else validate_step(step), convert_tags(tags, logger.warning)
     launch = detect_launch(os.environ, rank, attempt)
-    context = "default" if experiment is None else validate_name("the name of an experiment", experiment)
+    context = DEFAULT_EXPERIMENT if experiment is None else validate_name("the name of an experiment", experiment)
     continued: int | str | None = None if resume is None else run_id_of(resume)
     if key is not None:
         key = run_tags[KEY_TAG] = validate_label("the key of a run", key)
@@ -325,6 +329,8 @@ def _start_on(store: Store, prefix: str, spec: RunSpec) -> SyncRun:
         try:
             error_at_exit = LAST_STATEMENT.error() if is_current else None
             task_error = OPEN_RUNS.task_error(run._started._owner.recorder) if run.is_owner else None
+            if completes and not (is_current or task_error) and CELLS.is_current(run._started._owner.recorder):
+                OPEN_RUNS.note_spared(run._started._owner.recorder, LAST_STATEMENT.error())
             run.finish(task_error or error_at_exit)
         except RunLost as error:
             logger.warning("the end of run %s was not recorded: %s", run.ref, error.reason)
@@ -333,7 +339,7 @@ def _start_on(store: Store, prefix: str, spec: RunSpec) -> SyncRun:
         atexit.unregister(finish_at_exit)
         registrations.close()
         if run.pending:  # requests may still be waiting for the store
-            CONNECTIONS.discard(store)
+            store.close()
         else:
             CONNECTIONS.release(store)
 
@@ -599,7 +605,8 @@ def watch_promotions(
 
     @contextmanager
     def open_watch() -> Iterator[SyncChanges[Promotion]]:
-        with Store(_url(endpoints), _own_options()) as store:
+        url = _url(endpoints)
+        with (FILE_STORES.borrow if scheme_of(url) == "file" else Store)(url, _own_options()) as store:
             yield Metadata(store, prefix=prefix).watch_promotions(name, stage=stage, coalesce=coalesce)
 
     return PromotionStream(open_watch)

@@ -39,6 +39,9 @@ VERSION_TYPES: Final = frozenset(RESERVED + kind for kind in ASSET_KINDS)
 EXPERIMENT: Final = RESERVED + "experiment"
 """The type of a context that a run specifies by name."""
 
+DEFAULT_EXPERIMENT: Final = "default"
+"""The experiment of a run that names none. A child or a fork is in it beside the experiments that it inherits."""
+
 RUN_TYPE: Final = RESERVED + "run"
 """The type of the executions that `start_run` creates."""
 
@@ -64,6 +67,9 @@ SPELLING_TAG_PREFIX: Final = RESERVED + "param."
 
 DELETED_PROPERTY: Final = "mlflow.deleted_time"
 """The custom property that marks an object as deleted until it is restored or garbage-collected."""
+
+DELETION_CAUSE_PROPERTY: Final = RESERVED + "deletion_cause"
+"""The custom property that says why a run has `DELETED_PROPERTY`; see `lifecycle.trash`."""
 
 ACTIVE_FILTER: Final = f"custom.{DELETED_PROPERTY} IS NULL"
 DELETED_FILTER: Final = f"custom.{DELETED_PROPERTY} IS NOT NULL"
@@ -131,6 +137,9 @@ CANCELED: Final = "CANCELED"
 TRACEBACK_TAGS: Final = ("synod.traceback", *(f"synod.traceback.{number}" for number in range(1, 8)))
 """The traceback of a failed run's owner, and those of its other ranks, which share seven. A resume removes them."""
 
+LATER_FAILURE_TAG: Final = RESERVED + "later_failure"
+"""On a run that is complete only because its process had moved on to another: the error that ended that process."""
+
 LEASE_ENDED: Final = "its lease ended while it was running"
 """The stored error of an execution whose process died. It is part of the format: reclaiming compares it."""
 
@@ -155,6 +164,9 @@ Best: TypeAlias = Literal["min", "max"]
 """Whether the smallest or the greatest value of a metric is the best."""
 
 BESTS: Final[tuple[Best, ...]] = ("min", "max")
+
+MetricOrigin: TypeAlias = Literal["passed", "logged", "inferred"]
+"""How a version got a value: the caller passed it, the run logged it at the version's step, or Synod inferred it."""
 
 
 class TypeDef(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -236,6 +248,10 @@ class Artifact(Object, frozen=True, kw_only=True, omit_defaults=True, tag_field=
     """Its place among the files and models that its run has logged."""
     is_cut_off: bool = False
     """A resume has taken its run back to before it. Not stored: `AsyncMetadata.model_versions` derives it."""
+    metric_origins: dict[str, MetricOrigin] = {}
+    """For each of its metrics, ``"passed"``, ``"logged"`` (at its own step) or ``"inferred"``, where that is known."""
+    metric_datasets: dict[str, str] = {}
+    """The data set on which each metric was measured, as ``NAME (DIGEST)``, where MLflow's client has named one."""
 
     @property
     def kind(self) -> Kind:

@@ -278,13 +278,24 @@ def _print_versions(found: list[Artifact], order_by: str | None) -> None:
         for row, each in zip(rows, found, strict=True):
             row.append("-" if each.step is None else str(each.step))
     while True:
-        cells = [[f"{each.metrics[name]:.6g}" if name in each.metrics else "-" for name in names] for each in found]
+        cells = [[_score(each, name) for name in names] for each in found]
         whole = [[*headings, *map(short, names)], *(row + own for row, own in zip(rows, cells, strict=True))]
         lines = table(whole)
         if len(names) < 2 or max(map(len, lines)) <= TABLE_COLUMNS_MAX:
             break
         names.remove(next(name for name in reversed(names) if name != sorted_by))
     click.echo("\n".join(lines))
+    if any(each.metric_origins.get(name) == "inferred" for each in found for name in names):
+        click.echo("~ inferred: neither passed for the version nor logged at its step", err=True)
+
+
+def _score(version: Artifact, name: str) -> str:
+    """Format a version's value, with a mark if it is inferred, and with its data set."""
+    if name not in version.metrics:
+        return "-"
+    mark = "~" if version.metric_origins.get(name) == "inferred" else ""
+    dataset = f" on {short(version.metric_datasets[name])}" if name in version.metric_datasets else ""
+    return f"{mark}{version.metrics[name]:.6g}{dataset}"
 
 
 @md.command(epilog=EXIT_STATUS_HELP)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping
 from typing import Any
 
@@ -16,9 +17,11 @@ from replica.console.pages.run_list import list_runs
 from replica.console.plots.axes import axes_of
 from replica.console.rendering import render_page
 from replica.console.tables.columns import is_internal
+from replica.console.tables.groups import value_key
+from replica.console.tables.hyperparameters import is_output_name, varying_names
 from replica.console.tables.related import for_display, read_related
 from replica.metadata import AsyncMetadata, NotFound
-from replica.metadata.model import AnyObject
+from replica.metadata.model import RUN_TYPE, AnyObject
 
 
 class Row(msgspec.Struct, frozen=True, kw_only=True):
@@ -38,16 +41,17 @@ async def compare(request: Request) -> Response:
     metadata: AsyncMetadata = request.state.visitor.metadata
     chosen = id_list_param(request, "runs", COMPARED_MAX)
     revision = await metadata.revision()
-    found = await metadata.objects_at(chosen, revision)
+    found, types = await asyncio.gather(metadata.objects_at(chosen, revision), metadata.types_at(revision))
     missing = [identity for identity, each in zip(chosen, found, strict=True) if each is None]
     if missing:
         raise NotFound(f"there is no object {', '.join(map(str, missing))}")
     runs = [each for each in found if each is not None]
     related = for_display(runs, await read_related(metadata, runs, revision))
     summaries = [related[each.id].metrics for each in runs]
-    listed = list_runs(request, runs, related)
+    listed = list_runs(request, runs, related, types)
     metrics = search_metrics(request, listed.names, listed.metric)
     rows = rows_of(runs, {identity: each.params for identity, each in related.items()})
+    settings = {run.id: _settings_of(run, related[run.id].params) for run in runs}
     labels = {row.run.id: row.label for row in listed.rows}
     results = [
         Row(name=name, values=[some[name].last if name in some else None for some in summaries])
@@ -61,11 +65,27 @@ async def compare(request: Request) -> Response:
         labels=labels,
         listed=listed,
         rows=rows,
+        settings=settings,
+        differing=_find_differing(list(settings.values())),
         metrics=metrics,
         results=results,
         axes={"runs": [labels[each.id] for each in runs], **axes_of(runs, related, metrics.names)},
         revision=revision,
     )
+
+
+def _settings_of(run: AnyObject, params: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return a run's parameters, and its properties unless they are the provenance of `start_run`."""
+    return params if run.type == RUN_TYPE or run.kind != "execution" else {**run.properties, **params}
+
+
+def _find_differing(settings: list[Mapping[str, Any]]) -> list[Row]:
+    """Return the parameters that differ, each with its distinct values. The names of outputs come last."""
+    rows = []
+    for name in sorted(varying_names(settings), key=is_output_name):
+        distinct = {value_key(each.get(name)): each.get(name) for each in settings}
+        rows.append(Row(name=name, values=[distinct[key] for key in sorted(distinct)]))
+    return rows
 
 
 def rows_of(runs: list[AnyObject], params: Mapping[int, Mapping[str, Any]]) -> list[Row]:

@@ -52,6 +52,18 @@ class ModelVersion(msgspec.Struct, frozen=True, kw_only=True):
     """The displayed name of each alias, by its full name."""
 
 
+class VersionPage(msgspec.Struct, frozen=True, kw_only=True):
+    """One page of a model's versions that are not deleted."""
+
+    listed: list[ModelVersion]
+    promoted: list[ModelVersion]
+    """Those of the other pages that have an alias or an active stage, newest first."""
+    total: int
+    revision: int
+    doubt: str
+    """A warning about the order, if it needs one."""
+
+
 async def models(request: Request) -> Response:
     """List the models, or the versions of one whose name cannot appear in a URL path."""
     if name := request.query_params.get("name", ""):
@@ -70,8 +82,8 @@ async def models(request: Request) -> Response:
     heads = await backend.models.heads(await backend.assets.read_assets(ids, revision), revision)
 
     async def row(head: ModelHead) -> tuple[Asset, str, list[ModelVersion]]:
-        versions, _, _ = await _versions(metadata, head.asset, revision, slice(1), with_promoted=True)
-        return head.asset, head.tags.get(DESCRIPTION_TAG, ""), versions
+        page = await _versions(metadata, head.asset, revision, slice(1))
+        return head.asset, head.tags.get(DESCRIPTION_TAG, ""), page.listed + page.promoted
 
     return render_page(
         request,
@@ -101,7 +113,8 @@ async def _render_model(request: Request, name: str) -> Response:
         raise NotFound(f"{name!r} is a {asset.kind}, not a model")
     order = request.query_params.get("order") or NEWEST
     sorted_by = ordered_metric(order)
-    listed, total, revision = await _versions(metadata, asset, revision, slice(skipped, skipped + PER_PAGE), order)
+    page = await _versions(metadata, asset, revision, slice(skipped, skipped + PER_PAGE), order)
+    listed, revision = page.listed, page.revision
     (head,) = await metadata.backend.models.heads([asset], revision)
     runs = await asyncio.gather(*(_producer(metadata, each.artifact, revision) for each in listed))
     artifacts = [each.artifact for each in listed]
@@ -127,10 +140,11 @@ async def _render_model(request: Request, name: str) -> Response:
         pins=[pin for pin in await metadata.backend.db.pins.pins(revision, name) if pin.members],
         order=order,
         metrics=metrics[:METRICS_SHOWN],
-        doubt=describe_doubt(artifacts, ordered_metric(order)),
+        doubt=page.doubt,
+        promoted=sorted(page.promoted, key=lambda each: not each.aliases),
         more_metrics=metrics[METRICS_SHOWN:METRIC_CHOICES_MAX],
         skipped=skipped,
-        total=total,
+        total=page.total,
         per_page=PER_PAGE,
         revision=revision,
     )
@@ -156,36 +170,26 @@ async def promotions(request: Request) -> Response:
 
 
 async def _versions(
-    metadata: AsyncMetadata,
-    asset: Asset,
-    revision: int,
-    page: slice,
-    order: str = NEWEST,
-    *,
-    with_promoted: bool = False,
-) -> tuple[list[ModelVersion], int, int]:
-    """Return some of the versions that are not deleted, in an order, the number of all, and the revision.
-
-    Args:
-        with_promoted: add to the page those that have an alias or an active stage.
-    """
+    metadata: AsyncMetadata, asset: Asset, revision: int, page: slice, order: str = NEWEST
+) -> VersionPage:
     indexed = IndexedModels(metadata.backend)
 
-    async def read(view: View) -> tuple[list[int], int, int]:
+    async def read(view: View) -> tuple[list[int], list[int], int]:
         entries = await view.entries()
         numbers = dict(zip(entries, await view.values(indexed.version_number, entries), strict=True))
         entries = sorted(filter(numbers.get, entries), key=numbers.__getitem__, reverse=True)
-        if order != NEWEST:
-            return [entry.key for entry in reversed(entries)], len(entries), view.revision
-        shown = {*entries[page], *(await view.filter(entries, indexed.promoted, bool) if with_promoted else ())}
-        return [entry.key for entry in entries if entry in shown], len(entries), view.revision
+        promoted = set(await view.filter(entries, indexed.promoted, bool))
+        return [entry.key for entry in entries], [entry.key for entry in entries if entry in promoted], view.revision
 
-    ids, total, revision = await _read_index(metadata, [indexed.versions_of(asset.id)], revision, read)
+    ordered, promoted, revision = await _read_index(metadata, [indexed.versions_of(asset.id)], revision, read)
+    doubt = ""
     if order != NEWEST:
-        every, metric = await metadata.backend.assets.artifacts(ids, revision), ordered_metric(order)
+        every, metric = await metadata.backend.assets.artifacts(ordered[::-1], revision), ordered_metric(order)
         if order != "version":
             every = await VersionMetrics(metadata.backend).complete(every, revision, [metric] if metric else None)
-        ids = [version.id for version in sort_versions(every, order)[page]]
+        ordered, doubt = [version.id for version in sort_versions(every, order)], describe_doubt(every, metric)
+    shown = ordered[page]
+    ids = list(dict.fromkeys(shown + promoted))
     artifacts, tags, aliases = await asyncio.gather(
         metadata.backend.assets.artifacts(ids, revision),
         metadata.tags_at(ids, revision),
@@ -206,7 +210,13 @@ async def _versions(
         )
         for each in artifacts
     ]
-    return versions, total, revision
+    return VersionPage(
+        listed=[each for each in versions if each.artifact.id in shown],
+        promoted=[each for each in versions if each.artifact.id not in shown],
+        total=len(ordered),
+        revision=revision,
+        doubt=doubt,
+    )
 
 
 async def _rules(metadata: AsyncMetadata, revision: int) -> Sequence[ProtectionRule]:

@@ -20,7 +20,7 @@ from replica.console.rendering import build_url, object_url, redirect, render_pa
 from replica.console.tables.columns import FORK_TAGS, SYSTEM_TAGS, is_internal, note_tag
 from replica.console.tables.related import for_display, read_summaries
 from replica.metadata import AsyncMetadata, Edge, Execution, TypeDef
-from replica.metadata.model import EXPERIMENT, FILE_TYPE, AnyObject, MetricSummary
+from replica.metadata.model import EXPERIMENT, FILE_TYPE, LATER_FAILURE_TAG, AnyObject, MetricSummary
 from replica.metadata.query.plan import RelatedData
 from replica.metadata.scores.version_metrics import VersionMetrics
 from replica.metadata.storage.keys import type_number
@@ -76,6 +76,8 @@ async def show(request: Request) -> Response:
         metadata.params(identity, at=revision),
         metadata.types_at(revision),
     )
+    for version in versions_among([found]):
+        (found,) = await VersionMetrics(metadata.backend).complete([version], revision, ())
     relatives = RunRelatives()
     if isinstance(found, Execution):
         relatives = await read_relatives(metadata, found, tags, types, revision)
@@ -107,16 +109,22 @@ async def show(request: Request) -> Response:
         revision=revision,
         at=at,
         **_tag_sections(tags, relatives),
-        **await _metric_section(request, found, summaries[identity], revision, is_fork=bool(relatives.source)),
+        **await _metric_section(request, found, summaries[identity], types, revision, is_fork=bool(relatives.source)),
     )
 
 
 async def _metric_section(
-    request: Request, of: AnyObject, summaries: Mapping[str, MetricSummary], revision: int, *, is_fork: bool
+    request: Request,
+    of: AnyObject,
+    summaries: Mapping[str, MetricSummary],
+    types: Sequence[TypeDef],
+    revision: int,
+    *,
+    is_fork: bool,
 ) -> dict[str, Any]:
     """Choose the metrics to show: an object's own, or for an experiment without any, those of its best runs."""
     if of.kind == "context" and not summaries:
-        listed = await read_best_runs(request, of.id, revision)
+        listed = await read_best_runs(request, of.id, types, revision)
         metrics = search_metrics(request, listed.names, listed.metric)
         return {"listed": listed, "metrics": metrics, "curves": metrics.names}
     metrics = search_metrics(request, summaries)
@@ -139,12 +147,13 @@ async def _read_models(request: Request, outputs: Group, edges: Sequence[Edge], 
 def _tag_sections(tags: dict[str, str], relatives: RunRelatives) -> dict[str, Any]:
     """Distribute an object's tags over the sections of its page, so that none is shown twice."""
     traceback = tracebacks_of(tags)
+    later_failure = tags.pop(LATER_FAILURE_TAG, "")
     note = tags.pop(note_tag(tags), "")
     tags = {name: text for name, text in tags.items() if not is_internal(f"tags.{name}")}
     if relatives.source and relatives.source.run:
         tags = {name: text for name, text in tags.items() if not name.startswith(FORK_TAGS)}
     system = {name: tags.pop(name) for name in list(tags) if name.startswith(SYSTEM_TAGS)}
-    return {"note": note, "traceback": traceback, "tags": tags, "system_tags": system}
+    return {"note": note, "traceback": traceback, "later_failure": later_failure, "tags": tags, "system_tags": system}
 
 
 async def _aliases(metadata: AsyncMetadata, found: AnyObject, revision: int) -> list[str]:

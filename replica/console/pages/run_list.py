@@ -13,12 +13,12 @@ from replica.console.pages.curve_data import COMPARED_MAX
 from replica.console.pages.query_params import choice_param
 from replica.console.pages.table_query import NEWEST, TableQuery
 from replica.console.tables.columns import quote_metric
-from replica.console.tables.labels import label_runs
+from replica.console.tables.labels import label_runs, number_namesakes
 from replica.console.tables.related import for_display
 from replica.metadata import AsyncMetadata, Page
 from replica.metadata.attempts.forks import SOURCE_TAG
 from replica.metadata.metrics.ranking import best_direction, rank_metrics
-from replica.metadata.model import AnyObject
+from replica.metadata.model import LATER_FAILURE_TAG, AnyObject, Best, TypeDef
 from replica.metadata.query.plan import RelatedData
 
 CHOICES_MAX: Final = 50
@@ -32,6 +32,7 @@ class ListedRun(msgspec.Struct, frozen=True):
     label: str
     colour: int
     value: float | None
+    later_failure: str
 
 
 class RunList(msgspec.Struct, frozen=True, kw_only=True):
@@ -40,6 +41,8 @@ class RunList(msgspec.Struct, frozen=True, kw_only=True):
     rows: list[ListedRun]
     metric: str
     is_descending: bool
+    has_direction: bool
+    """The visitor, a declaration or the name says which end is better. Otherwise no run is marked as the best."""
     names: list[str]
     """All metrics of these runs, ranked."""
     curves: dict[str, str]
@@ -58,17 +61,23 @@ class RunList(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def list_runs(
-    request: Request, runs: Sequence[AnyObject], related: Mapping[int, RelatedData], metric: str = ""
+    request: Request,
+    runs: Sequence[AnyObject],
+    related: Mapping[int, RelatedData],
+    types: Sequence[TypeDef],
+    metric: str = "",
 ) -> RunList:
     """Rank runs by ``metric``, or the one in the parameter ``rank``, or else the most telling one."""
     metric = metric or request.query_params.get("rank", "")
     names = rank_metrics(name for run in runs for name in related[run.id].metrics)
     metric = metric if metric in names else next(iter(names), "")
-    best = choice_param(request, "best", ("", "min", "max")) or best_direction(metric) or "max"
-    labels, rows = label_runs(runs, related), []
+    direction = choice_param(request, "best", ("", "min", "max")) or _find_direction(metric, runs, types)
+    best = direction or "max"
+    labels, rows = number_namesakes(label_runs(runs, related)), []
     for colour, run in enumerate(runs):
         summary = related[run.id].metrics.get(metric)
-        rows.append(ListedRun(run, labels[run.id], colour, None if summary is None else summary.last))
+        failure = related[run.id].tags.get(LATER_FAILURE_TAG, "")
+        rows.append(ListedRun(run, labels[run.id], colour, None if summary is None else summary.last, failure))
 
     def key(row: ListedRun) -> tuple[bool, float]:
         if row.value is None or math.isnan(row.value):
@@ -77,10 +86,26 @@ def list_runs(
 
     forks = [run for run in runs if SOURCE_TAG in related[run.id].tags]
     curves = {name: ",".join(str(run.id) for run in some) for name, some in (("runs", runs), ("forks", forks))}
-    return RunList(rows=sorted(rows, key=key), metric=metric, is_descending=best == "max", names=names, curves=curves)
+    return RunList(
+        rows=sorted(rows, key=key),
+        metric=metric,
+        is_descending=best == "max",
+        has_direction=bool(direction),
+        names=names,
+        curves=curves,
+    )
 
 
-async def read_best_runs(request: Request, experiment: int, revision: int) -> RunList:
+def _find_direction(metric: str, runs: Sequence[AnyObject], types: Sequence[TypeDef]) -> Best | None:
+    """Return the direction that the runs' types declare, unless they disagree. Only without one does the name count."""
+    used = {run.type for run in runs}
+    declared = {each.metrics[metric] for each in types if each.name in used and metric in each.metrics}
+    if not declared:
+        return best_direction(metric)
+    return declared.pop() if len(declared) == 1 else None
+
+
+async def read_best_runs(request: Request, experiment: int, types: Sequence[TypeDef], revision: int) -> RunList:
     """Return an experiment's best `COMPARED_MAX` runs. Its newest ones decide by which metric."""
     metadata: AsyncMetadata = request.state.visitor.metadata
     source = TableQuery(kind="execution", experiment=experiment).full_filter()
@@ -90,7 +115,7 @@ async def read_best_runs(request: Request, experiment: int, revision: int) -> Ru
             None, source, kind="execution", order_by=order, limit=COMPARED_MAX, at=revision
         )
         runs = sorted(found, key=lambda run: run.created)  # so that a run keeps its colour when its rank changes
-        return found, list_runs(request, runs, for_display(runs, related), metric)
+        return found, list_runs(request, runs, for_display(runs, related), types, metric)
 
     newest, listed = await read(NEWEST, "")
     if newest.next and listed.metric:

@@ -2,6 +2,7 @@
 "use strict";
 
 const TICKS_MAX = 12;
+const LABEL_CHARACTERS_MAX = 24;
 const AXES_HEIGHT = 380;
 
 function numberLabel(value) {
@@ -10,7 +11,7 @@ function numberLabel(value) {
 }
 
 const valueLabel = (axis, value) => (value === null ? "no value" : axis.labels[value] ?? String(value));
-const tickLabel = (axis, value) => escapeHtml(axis.scale === "text" ? shorten(axis.labels[value]) : numberLabel(value));
+const tickLabel = (axis, value) => (axis.scale === "text" ? fitLabels(axis.labels, LABEL_CHARACTERS_MAX)[value] : numberLabel(value));
 
 // Returns a function from an axis's values to heights from 0 to 1.
 function heightOn({ values, scale }) {
@@ -53,7 +54,7 @@ function drawParallel(runs, axes) {
     x, y: heights[x](value), text: tickLabel(axis, value), showarrow: false, xanchor: x ? "left" : "right", xshift: x ? 5 : -5,
     bgcolor: style.getPropertyValue("--back").trim(), font: { color: style.getPropertyValue("--text").trim() },
   })));
-  const ticktext = axes.map(({ name, scale }) => escapeHtml(shorten(name)) + (scale === "log" ? " (log)" : ""));
+  const ticktext = fitLabels(axes.map(({ name }) => name), LABEL_CHARACTERS_MAX).map((name, at) => name + (axes[at].scale === "log" ? " (log)" : ""));
   const xaxis = { tickvals: positions, ticktext, gridcolor: "#888", zeroline: false };
   return Plotly.react("parallel", traces, layout("Parallel coordinates", { height: AXES_HEIGHT, annotations, xaxis, yaxis: { visible: false } }), CONFIG);
 }

@@ -20,7 +20,16 @@ const DARK = matchMedia("(prefers-color-scheme: dark)");
 
 const escapeHtml = (text) => String(text).replace(/&/g, "&amp;").replace(/</g, "&lt;").replace(/>/g, "&gt;");
 
-const shorten = (label) => (label.length > 24 ? `${label.slice(0, 11)}…${label.slice(-12)}` : label);
+// Fits the labels of one axis into lines of `width` characters, as escaped markup. Only a beginning or an end that all
+// of them share is left out, since the names of a sweep may differ anywhere. What is still too long is wrapped.
+function fitLabels(labels, width) {
+  const words = labels.map((label) => label.split(/(?<=[-_/ ,])/));
+  const mayDrop = (at) => words.some((each) => each.join("").length > width) && words.every((each) => each.length > 1 && each.at(at) === words[0].at(at));
+  let start = "", end = "";
+  for (; mayDrop(0); start = "…") for (const each of words) each.shift();
+  for (; mayDrop(-1); end = "…") for (const each of words) each.pop();
+  return words.map((each) => start + (each.join("").match(new RegExp(`.{1,${width}}`, "gsu")) ?? []).map(escapeHtml).join("<br>") + end);
+}
 
 function layout(title, more) {
   const style = getComputedStyle(document.documentElement);
@@ -134,20 +143,34 @@ function sharedLines(curve, axis, curves) {
 
 const SUBTITLES = { steps: "step", times: "", elapsed: "seconds" };
 
+const hasBars = (curves, axis) => !xMetric(axis) && curves.every((each) => each.points === 1 && !each.shared);
+
+const LABEL_LINE_PX = 15, LABEL_CHARACTER_PX = 7, BAR_MARGINS_PX = 60;
+
+// Bars follow the order of the list of runs. The plot grows until each has the space for its label.
+function drawBars(box, unsorted, options) {
+  const order = all("#legend [data-run]").map((each) => each.dataset.run), curves = [...unsorted].sort((a, b) => order.indexOf(a.run) - order.indexOf(b.run));
+  const positions = curves.map((_, at) => at), labels = curves.map((each) => each.name ?? each.label);
+  const ticktext = fitLabels(labels, Math.max(12, Math.floor(box.clientWidth / 2 / LABEL_CHARACTER_PX)));
+  const lineCount = Math.max(1, ...ticktext.map((each) => each.split("<br>").length));
+  const height = Math.max(options.height, BAR_MARGINS_PX + curves.length * (lineCount * LABEL_LINE_PX + 4));
+  const bars = { type: "bar", orientation: "h", y: positions, x: curves.map((each) => each.values[0]), marker: { color: curves.map(colourOf) },
+    texttemplate: "%{x:.4g}", hovertext: labels.map(escapeHtml), hovertemplate: "%{x:.6g}<extra>%{hovertext}</extra>" };
+  const yaxis = { tickvals: positions, ticktext, ticklabelstandoff: 6, autorange: "reversed", showgrid: false, zeroline: false };
+  box.style.height = `${height}px`;
+  return Plotly.react(box, [bars], layout("", { ...options, height, autosize: true, yaxis, bargap: 0.2 }), CONFIG);
+}
+
 function drawPlot(panel, { metric, curves }, { axis, log }) {
   const box = panel.querySelector(".plot"), nonFinite = curves.reduce((sum, each) => sum + each.non_finite, 0);
   const unplaced = curves.filter((each) => each.x?.every((x) => x === null)).length;
   panel.querySelector("b").textContent = metric + (curves.length ? "" : " (no points)") + (nonFinite ? ` (${nonFinite} non-finite values)` : "") + (unplaced ? ` (${unplaced} of ${curves.length} curves lack ${xMetric(axis)})` : "");
   const scale = log ? "log" : "linear", uirevision = `${metric} ${axis} ${log}`;
-  const height = panel.matches(".enlarged") ? Math.max(360, Math.round(innerHeight * 0.7)) : 300;
-  box.style.height = `${height}px`;
+  const isCrowded = panel.overview.plot.curves.length > DISTINCT_CURVES_MAX;
+  const height = panel.matches(".enlarged") ? Math.max(360, Math.round(innerHeight * 0.7)) : Math.max(300, isCrowded ? Math.round(innerHeight * 0.5) : 0);
   box.dataset.points = curves.reduce((sum, each) => sum + each.points, 0);
-  if (!xMetric(axis) && curves.every((each) => each.points === 1 && !each.shared)) {
-    const positions = curves.map((_, at) => at), labels = curves.map((each) => each.name ?? each.label), names = labels.map(escapeHtml);
-    const bars = { type: "bar", orientation: "h", y: positions, x: curves.map((each) => each.values[0]), marker: { color: curves.map(colourOf) },
-      texttemplate: "%{x:.4g}", hovertext: names, hovertemplate: "%{x:.6g}<extra>%{hovertext}</extra>" };
-    return Plotly.react(box, [bars], layout("", { height, autosize: true, xaxis: { type: scale, ...zoomOf(metric, "x") }, yaxis: { tickvals: positions, ticktext: labels.map((label) => escapeHtml(shorten(label))), ticklabelstandoff: 6, autorange: "reversed", showgrid: false, zeroline: false }, bargap: 0.35, uirevision }), CONFIG);
-  }
+  if (hasBars(curves, axis)) return drawBars(box, curves, { height, xaxis: { type: scale, ...zoomOf(metric, "x") }, uirevision });
+  box.style.height = `${height}px`;
   const subtitle = axis === "steps" && curves.every((each) => each.positions) ? "order of logging" : escapeHtml(xMetric(axis)) || SUBTITLES[axis];
   return Plotly.react(box, curves.flatMap((each) => (each.shared ? sharedLines(each, axis, curves) : lines(each, axis))), layout("", { height, autosize: true, xaxis: { title: { text: subtitle, standoff: 4 }, ...zoomOf(metric, "x") }, yaxis: { type: scale, ...zoomOf(metric, "y") }, uirevision }), CONFIG);
 }
@@ -234,7 +257,7 @@ function recordZoom(metric, { xaxis, yaxis }) {
   setListParameter("zoom", zooms);
 }
 
-// Among more curves than these, that of the first listed run is drawn bold and on top.
+// Among more curves than these, that of the best run, if one is known, is drawn bold and on top.
 const DISTINCT_CURVES_MAX = 12;
 
 // So many curves take long to draw, so a panel below the screen waits until it is scrolled to.
@@ -259,7 +282,7 @@ async function drawPanel(panel) {
     panel.querySelector("b").textContent = metric;
     return waitingPanels.observe(panel);
   }
-  const best = document.querySelector("#legend [data-run][aria-pressed=true]")?.dataset.run;
+  const best = document.querySelector("#legend .ranked [data-run][aria-pressed=true]")?.dataset.run;
   if (best && curves.length > DISTINCT_CURVES_MAX) curves = curves.map((each) => ({ ...each, isBest: each.run === best })).sort((a, b) => a.isBest - b.isBest);
   const downsampled = curves.filter((each) => each.run && each.points > each.steps.length);
   const zoom = range && stepsInView(downsampled, settings.axis, range);
@@ -389,6 +412,8 @@ async function drawCurves() {
     if (own !== newestDrawing) return;
     problem.hidden = true;
     if (isCompared(source) && !hasRunList) drawLegend(plots);
+    // A panel that takes a whole row changes the width of the others, so that is decided before any is drawn.
+    plots.forEach(({ curves }, at) => panels[at].classList.toggle("many-bars", curves.length > DISTINCT_CURVES_MAX && hasBars(curves, settings.axis)));
     for (const [at, plot] of plots.entries()) {
       if (own !== newestDrawing) return;
       drawMetricKey(panels[at], plot, source);

@@ -16,6 +16,7 @@ from replica.metadata.lifecycle.records import KEY_TAG
 from replica.metadata.metrics.ranking import rank_metrics, relevance_of
 from replica.metadata.model import (
     AUTHOR_PROPERTY,
+    DELETION_CAUSE_PROPERTY,
     DESCRIPTION_TAG,
     DETAILS_PROPERTY,
     RESERVED,
@@ -60,6 +61,7 @@ FORK_TAGS: Final = f"{RESERVED}fork."
 NOTE_TAGS: Final = (NOTE, "mlflow.note.content", DESCRIPTION_TAG)
 
 INTERNAL_FIELDS: Final = (
+    f"custom.{DELETION_CAUSE_PROPERTY}",
     f"custom.{AUTHOR_PROPERTY}",
     f"properties.{AUTHOR_PROPERTY}",
     f"custom.{MANIFEST}",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from bisect import bisect_left
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import pairwise
 from typing import Any, Final
@@ -12,7 +13,7 @@ import msgspec
 
 from replica.console.plots.curves import moving_average
 from replica.console.rendering import format_short, format_value
-from replica.metadata.model import AnyObject
+from replica.metadata.model import COMPLETE, AnyObject, Execution
 from replica.text.output import natural_key, printable
 
 MEAN_POINTS_MAX: Final = 1000
@@ -24,6 +25,11 @@ class RunGroup(msgspec.Struct, frozen=True):
 
     label: str
     runs: list[AnyObject]
+
+    @property
+    def unfinished(self) -> dict[str, int]:
+        """The number of its runs in each state other than complete. Their last values enter its means too."""
+        return Counter(run.state.lower() for run in self.runs if isinstance(run, Execution) and run.state != COMPLETE)
 
 
 def group_runs(runs: Sequence[AnyObject], *columns: Sequence[Any], names: Sequence[str] = ()) -> list[RunGroup]:

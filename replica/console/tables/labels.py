@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from replica.console.rendering import format_value, name_of
 from replica.console.tables.related import for_display
 from replica.metadata import AsyncMetadata
-from replica.metadata.model import AnyObject
+from replica.metadata.model import SERIAL_BITS, AnyObject
 from replica.metadata.objects.params import preview_params
 from replica.metadata.query.plan import RelatedData
 from replica.text.output import printable
@@ -30,12 +31,18 @@ def label_runs(runs: Sequence[AnyObject], related: Mapping[int, RelatedData]) ->
     return labels
 
 
+def number_namesakes(labels: Mapping[int, str]) -> dict[int, str]:
+    """Add its number to each run that shares its label, for plots, where nothing else tells them apart."""
+    counts = Counter(labels.values())
+    return {run: f"{text} #{run % (1 << SERIAL_BITS)}" if counts[text] > 1 else text for run, text in labels.items()}
+
+
 async def read_labels(metadata: AsyncMetadata, runs: Sequence[AnyObject], revision: int) -> dict[int, str]:
-    """Like `label_runs`, for a caller that has not read the parameters."""
+    """Like `label_runs` and `number_namesakes`, for a caller that has not read the parameters."""
     ids = [run.id for run in runs] if len(runs) > 1 and not all(run.name for run in runs) else []
     params = await preview_params(metadata.backend.db, ids, revision) if ids else {}
     related = {run.id: RelatedData(params=params.get(run.id, {})) for run in runs}
-    return label_runs(runs, for_display(runs, related))
+    return number_namesakes(label_runs(runs, for_display(runs, related)))
 
 
 def _distinguishing(rows: Sequence[Mapping[str, Any]]) -> list[str]:

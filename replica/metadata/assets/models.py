@@ -340,7 +340,9 @@ class ModelStore:
         properties = custom | ({MANIFEST: files.manifest} if files.manifest else {})
         fields: dict[str, Any] = {"uri": files.uri, "digest": files.digest, "external_id": files.upload_id}
         if files.original is not None:
-            fields |= {"step": files.original.step, "metrics": files.original.metrics}
+            fields |= {
+                name: getattr(files.original, name) for name in ("step", "metrics", "metric_origins", "metric_datasets")
+            }
         created = await self._assets.add_version(txn, asset, logged, properties=properties, **fields)
         if files.upload_id:
             await self._writer.files.register(txn, files.uri, properties)

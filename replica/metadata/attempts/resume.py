@@ -193,6 +193,7 @@ def already_complete(run: Execution) -> WrongState:
     deleted = ". It is marked as deleted: to reuse its key, delete it permanently" if is_deleted(run) else ""
     return WrongState(
         f"{run.label} is {COMPLETE}, so it cannot be resumed; pass reopen=True to continue it anyway{deleted}. "
+        "A run is completed when the process that started it exits, also if that is a child process. "
         + GUEST_ADVICE.format(run=run.id)
     )
 

@@ -1,16 +1,31 @@
-"""Soft deletion: a mark that hides a run or an experiment until it is restored, or `gc` deletes it."""
+"""Soft deletion: a mark that hides a run or an experiment until it is restored, or `gc` deletes it.
+
+An experiment takes all its runs with it, except ``default``. A child or a fork is a member of that one merely because
+it named no experiment, so **``default`` never takes a run that is in another live experiment**. Release 0.8.0 did mark
+such runs, and recorded no `Cause`. They stay in the trash, as a user may have deleted them too, but `gc` spares them.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, TypeVar
+from typing import Final, Literal, TypeAlias, TypeVar
 
 from msgspec.structs import replace
 
 from replica.metadata.backend import Backend
 from replica.metadata.errors import NotFound
-from replica.metadata.lifecycle.experiments import read_contexts, read_experiment
-from replica.metadata.model import DELETED_PROPERTY, EXPERIMENT, Context, Execution, is_deleted, now_ms
+from replica.metadata.lifecycle.experiments import read_contexts, read_experiment, read_experiments_of_all
+from replica.metadata.model import (
+    DEFAULT_EXPERIMENT,
+    DELETED_PROPERTY,
+    DELETION_CAUSE_PROPERTY,
+    EXPERIMENT,
+    Context,
+    Execution,
+    is_deleted,
+    now_ms,
+)
+from replica.metadata.objects.past_reader import earlier_states
 from replica.metadata.properties import merge_properties
 from replica.metadata.storage.codec import decode_object
 from replica.metadata.storage.database import reclaiming
@@ -19,22 +34,45 @@ from replica.metadata.storage.transaction import TransactionBuilder
 
 T = TypeVar("T", Execution, Context)
 
+Cause: TypeAlias = Literal["run", "experiment", "default"]
+"""What was deleted: the run itself, one of its experiments, or the experiment ``default``."""
+
 CASCADE_RUNS: Final = 64
 """Runs that one transaction marks when their experiment is deleted or restored."""
+
+
+def cause_of(run: Execution) -> Cause | None:
+    """Return why a run is in the trash, if that is recorded."""
+    match run.custom.get(DELETION_CAUSE_PROPERTY):
+        # An earlier release leaves the cause behind when it restores a run, so a cause names the time of its mark.
+        case ["run" | "experiment" | "default" as cause, time_ms] if time_ms == run.custom.get(DELETED_PROPERTY):
+            return cause
+    return None
+
+
+def with_cause(run: Execution, cause: Cause) -> Execution:
+    """Return a run that is in the trash, with the reason."""
+    return replace(run, custom=run.custom | {DELETION_CAUSE_PROPERTY: [cause, run.custom[DELETED_PROPERTY]]})
 
 
 def with_mark(obj: T, *, deleted: bool) -> T:
     """Return a run or an experiment with the mark of a soft deletion, or without it."""
     time_ms = now_ms()
-    custom = merge_properties(obj.custom, {DELETED_PROPERTY: time_ms if deleted else None})
+    custom = merge_properties(
+        obj.custom, {DELETED_PROPERTY: time_ms if deleted else None, DELETION_CAUSE_PROPERTY: None}
+    )
     # The update time of a run that has ended is its end time.
     return replace(obj, custom=custom, update_time_ms=time_ms if obj.type == EXPERIMENT else obj.update_time_ms)
 
 
-async def write_mark(backend: Backend, txn: TransactionBuilder, obj: T, *, deleted: bool) -> None:
+async def write_mark(backend: Backend, txn: TransactionBuilder, obj: T, *, deleted: bool, cause: Cause = "run") -> None:
     """Add a soft deletion, or its reversal, to a transaction that has read the object."""
-    if is_deleted(obj) != deleted:
-        await backend.writer.replace(txn, obj, with_mark(obj, deleted=deleted))
+    after = obj if is_deleted(obj) == deleted else with_mark(obj, deleted=deleted)
+    # A run that is deleted again keeps its time. It gets the new cause only if `gc` might spare it otherwise.
+    if deleted and isinstance(after, Execution) and cause_of(after) in {None, "default"}:
+        after = with_cause(after, cause)
+    if after is not obj:
+        await backend.writer.replace(txn, obj, after)
 
 
 async def revive(
@@ -67,13 +105,15 @@ async def set_run_deleted(backend: Backend, identity: int, *, deleted: bool) -> 
 
 
 async def set_experiment_deleted(backend: Backend, identity: int, *, deleted: bool) -> None:
-    """Soft-delete or restore an experiment with all its runs. An interrupted call can be repeated."""
+    """Soft-delete or restore an experiment with its runs. An interrupted call can be repeated."""
     db = backend.db
     members = backend.keys.edges_of(identity, EdgeCode.MEMBERS)
+    (named,) = await backend.reader.read_stored([identity], db.newest_revision)
+    cause: Cause = "default" if named is not None and named.name == DEFAULT_EXPERIMENT else "experiment"
 
     async def cascade(ids: Sequence[int], experiment: int = 0) -> None:
         for at in range(0, len(ids), CASCADE_RUNS):
-            await _mark_runs(backend, ids[at : at + CASCADE_RUNS], deleted=deleted, experiment=experiment)
+            await _mark_runs(backend, ids[at : at + CASCADE_RUNS], deleted=deleted, cause=cause, experiment=experiment)
 
     async def build(txn: TransactionBuilder) -> None:
         await write_mark(backend, txn, await read_experiment(backend, txn, identity), deleted=deleted)
@@ -87,7 +127,9 @@ async def set_experiment_deleted(backend: Backend, identity: int, *, deleted: bo
     await cascade([run.id for run in current if isinstance(run, Execution) and is_deleted(run) != deleted], identity)
 
 
-async def _mark_runs(backend: Backend, ids: Sequence[int], *, deleted: bool, experiment: int = 0) -> int:
+async def _mark_runs(
+    backend: Backend, ids: Sequence[int], *, deleted: bool, cause: Cause = "run", experiment: int = 0
+) -> int:
     """Mark those of the objects that are runs, unless ``experiment`` has lost that mark. Returns their number."""
     keys = [backend.keys.object(each) for each in ids]
 
@@ -97,9 +139,48 @@ async def _mark_runs(backend: Backend, ids: Sequence[int], *, deleted: bool, exp
             return 0
         items = [await txn.get(key) for key in keys]
         runs = [run for run in map(decode_object, filter(None, items)) if isinstance(run, Execution)]
+        if cause == "default":
+            experiments = await read_experiments_of_all(backend, [run.id for run in runs], txn.revision)
+            runs = [run for run in runs if _follows_default(run, experiments[run.id], deleted=deleted)]
         for run in runs:
-            await write_mark(backend, txn, run, deleted=deleted)
+            await write_mark(backend, txn, run, deleted=deleted, cause=cause)
         return len(runs)
 
     with reclaiming(when=deleted):
         return await backend.db.transact("delete run" if deleted else "restore run", build)
+
+
+def _follows_default(run: Execution, experiments: Sequence[Context], *, deleted: bool) -> bool:
+    """Return True if a run is deleted or restored with ``default``. It restores no shared run that it did not take."""
+    if deleted:
+        return not is_deleted(run) and find_other_home(experiments) is None
+    return len(experiments) < 2 or cause_of(run) in {None, "default"}
+
+
+def find_other_home(experiments: Sequence[Context]) -> Context | None:
+    """Return the first of a run's experiments that is live and is not ``default``."""
+    return next((each for each in experiments if each.name != DEFAULT_EXPERIMENT and not is_deleted(each)), None)
+
+
+async def find_taken_by_default(backend: Backend, runs: Sequence[Execution], revision: int) -> dict[int, Context]:
+    """Return the runs that a deletion of ``default`` may have put in the trash, each with its live experiment."""
+    doubtful = [run for run in runs if is_deleted(run) and cause_of(run) in {None, "default"}]
+    if not doubtful:
+        return {}
+    experiments = await read_experiments_of_all(backend, [run.id for run in doubtful], revision)
+    shared = {each.id for own in experiments.values() if len(own) > 1 for each in own}
+    defaults = {identity for identity in shared if await _was_deleted_default(backend, identity, revision)}
+    taken = {}
+    for run in doubtful:
+        others = [each for each in experiments[run.id] if each.id not in defaults]
+        went_with_default = cause_of(run) == "default" or len(others) < len(experiments[run.id])
+        if went_with_default and (home := find_other_home(others)) is not None:
+            taken[run.id] = home
+    return taken
+
+
+async def _was_deleted_default(backend: Backend, identity: int, revision: int) -> bool:
+    """Return True if an experiment was ever deleted as ``default``. The next training restores it without its runs."""
+    item = await backend.db.get_key(backend.keys.object(identity), revision)
+    states = [] if item is None else [item, *[each async for each in earlier_states(backend.db, item, revision)]]
+    return any(each.name == DEFAULT_EXPERIMENT and is_deleted(each) for each in map(decode_object, states))

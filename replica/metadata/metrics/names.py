@@ -6,6 +6,8 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
+import msgspec
+
 NESTING_MAX: Final = 32
 
 _SYSTEM_METRIC: Final = re.compile(r"(?:machine|program|gpu \d+)/(?:(?:cpu |memory )?percent|memory MB)")
@@ -23,3 +25,13 @@ def flatten_metric(name: Any, value: Any, parents: tuple[int, ...] = ()) -> Iter
             yield from flatten_metric(f"{name}.{key}", inner, (*parents, id(value)))
     else:
         yield name, value
+
+
+def parse_series_name(name: str, source_run_id: str | None) -> tuple[str, str | None, str | None, str | None]:
+    """Return the key, run id, data set name and data set digest in the name of a logged model's metric."""
+    key, bracket, rest = name.partition(' ["')
+    try:
+        run_id, dataset, digest = msgspec.json.decode(bracket + rest, type=tuple[str, str, str])
+    except msgspec.MsgspecError:
+        return name, source_run_id, None, None
+    return key, run_id or None, dataset or None, digest or None

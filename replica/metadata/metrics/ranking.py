@@ -21,10 +21,18 @@ def _words(alternatives: str) -> re.Pattern[str]:
 
 _VALIDATION: Final = _words("val|valid|validation|eval|evaluation|dev")
 _TEST: Final = _words("test")
-_LESS_IS_BETTER: Final = _words("(?:log)?loss|err|error|r?mse|mae|mape|nll|ppl|perplexity|wer|cer|fid")
-_MORE_IS_BETTER: Final = _words(
-    "acc|accuracy|top[15]|f1|auc|auroc|m?ap|m?iou|dice|precision|recall|bleu|rougel?|psnr|ssim|r2|rewards?|returns?"
+_NEGATED: Final = re.compile(r"(?<![a-z])neg_(?=(?:mean|median|root|max)_|log_loss|brier)", re.IGNORECASE)
+"""The scorers of scikit-learn that negate a loss. ``neg_log_likelihood`` and ``neg_loss`` are losses themselves."""
+_EXPLAINED_LOSS: Final = re.compile(r"(?<![a-z])d2_\w+_score", re.IGNORECASE)
+_LESS_IS_BETTER: Final = _words(
+    "(?:[mn]?log)?loss|err|m?error|r?msl?e|mae|s?mape|mphe|nll|nloglik|neg_log_likelihood|ppl|perplexity|wer|cer|fid"
+    "|deviance|brier|huber|hinge|cross_?entropy|l[12]$"
 )
+_MORE_IS_BETTER: Final = _words(
+    "acc|accuracy|top[15]|f1|auc|aucpr|auroc|auprc|m?ap|m?iou|dice|precision|recall|bleu|rougel?|psnr|ssim|r2|rewards?"
+    "|returns?|ndcg|mrr|mcc|jaccard|explained_variance"
+)
+_NORM: Final = re.compile(r"(?:grad|weight|param|norm).*l[12]$", re.IGNORECASE)
 _PROGRESS: Final = re.compile(
     r"(?:^|[/.])(?:epoch|iter|iteration|step|global_step|learning_rate|lr(?:[-_].*)?)$|(?:runtime|_per_second|flos)$",
     re.IGNORECASE,
@@ -65,8 +73,10 @@ def relevance_of(name: str) -> Relevance:
 
 def best_direction(name: str) -> Best | None:
     """Return whether a metric's least or greatest value is its best, if its name tells."""
-    if name.endswith("loss_scale"):  # of mixed precision
+    if name.endswith("loss_scale") or _NORM.search(name):  # diagnostics that are named like losses
         return None
+    if _NEGATED.search(name) or _EXPLAINED_LOSS.search(name):
+        return "max"
     if _LESS_IS_BETTER.search(name):
         return "min"
     return "max" if _MORE_IS_BETTER.search(name) else None

@@ -1,7 +1,7 @@
 """The steps and metrics of model versions: what a training records about them, and what readers infer.
 
 **The inference is frozen.** Loops with the same calls can mean different things, so a change that ranks one of them
-better ranks another worse. ``tests/support/loop_shapes.py`` fixes the order of each. A training that needs another order
+better ranks another worse. ``tests/support/loop_shapes.py`` fixes the order of each. A loop that needs another order
 passes ``metrics=``, and `origins` keeps an inferred value from displacing a measured one in retention.
 
 - In the training's process, behind `tracking.saved_versions`: `call_order` numbers the calls, `version_series` records

@@ -25,7 +25,8 @@ from msgspec.structs import replace
 from replica.client import KeyValue
 from replica.metadata.attempts.cut_off import NEXT_STEP_PROPERTY
 from replica.metadata.backend import Backend
-from replica.metadata.model import PURGED, Artifact, asset_name_of
+from replica.metadata.model import PURGED, Artifact, MetricOrigin, asset_name_of
+from replica.metadata.scores.origins import choose_origins
 from replica.metadata.scores.readings import Readings, choose_metrics, readings_of, with_readings
 from replica.metadata.storage.codec import encode
 from replica.metadata.storage.keys import ArchiveSection, EdgeCode
@@ -96,6 +97,9 @@ def with_later_values(version: Artifact, later: LaterValues) -> Artifact:
     if steps := later.get(f"{identity} curves"):
         custom = version.custom | {NEXT_STEP_PROPERTY: int(steps[NEXT_STEP_PROPERTY])}
         version = replace(version, custom=custom, properties=custom)
+    if version.metric_origins:  # a version of release 0.8.0 or earlier has none
+        received: dict[str, MetricOrigin] = dict.fromkeys(later.get(identity, ()), "logged")
+        version = replace(version, metric_origins=choose_origins(version.metric_origins | received, readings))
     metrics = version.metrics | later.get(identity, {})
     # A version without a copy of the values must stay so, or readers would not look up the others in the curves.
     return replace(with_readings(version, readings), metrics=metrics and choose_metrics(metrics, readings))

@@ -13,7 +13,7 @@ import asyncio
 import math
 import re
 from bisect import bisect_left
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -32,7 +32,7 @@ from replica.metadata.attempts.records import (
 from replica.metadata.backend import Backend
 from replica.metadata.batching import map_concurrently
 from replica.metadata.errors import InvalidValue, logger
-from replica.metadata.metrics.names import is_system_metric
+from replica.metadata.metrics.names import is_system_metric, parse_series_name
 from replica.metadata.metrics.summaries import WriterSummary, merge_summaries
 from replica.metadata.model import (
     DETAILS_PROPERTY,
@@ -42,6 +42,7 @@ from replica.metadata.model import (
     RUNNING,
     Artifact,
     Execution,
+    MetricOrigin,
     Point,
     Ref,
     asset_name_of,
@@ -49,6 +50,7 @@ from replica.metadata.model import (
 )
 from replica.metadata.scores.intervals import has_doubtful_interval, without_intervals
 from replica.metadata.scores.later_values import merge_notes, notes_of, with_later_values
+from replica.metadata.scores.origins import choose_origins
 from replica.metadata.scores.readings import choose_metrics, readings_of, with_readings
 from replica.metadata.scores.stray_values import is_unaligned
 from replica.metadata.storage.keys import EdgeCode, trailing_id
@@ -61,6 +63,7 @@ class _Moment(NamedTuple):
     time_ms: int
     metrics: dict[str, float]
     """Those that MLflow's client has logged for the model itself."""
+    datasets: Mapping[str, str] = {}
 
     def follows(self, end: WriterSummary) -> bool:
         """Return True if a metric had its last point by then."""
@@ -82,7 +85,7 @@ class VersionMetrics:
             order_by: ``metrics.NAME``, ``step`` or ``version``, descending after ``-``; by default the oldest is first.
                 Versions without a number there come last, and of equal ones the older comes first. By a metric, the
                 versions that a resume has cut off (``is_cut_off``) follow all others. If the metric may belong to
-                either of two versions, a warning says so.
+                either of two versions, or was measured on different data sets, a warning says so.
 
         Raises:
             NotFound: there is no such model or run.
@@ -134,6 +137,10 @@ class VersionMetrics:
         runs = await self._backend.reader.read_stored(unrecorded, revision)
         for derived in await map_concurrently(derive, [run for run in runs if isinstance(run, Execution)]):
             completed |= {version.id: version for version in derived}
+        produced = {identity for ids in by_run.values() for identity in ids}
+        orphans = [each for each in completed.values() if each.id not in produced and DETAILS_PROPERTY in each.custom]
+        for orphan in await map_concurrently(lambda each: self._derive_without_run(each, revision), orphans):
+            completed[orphan.id] = orphan
         for run, ids in by_run.items():
             _, cut_off = split_cut_off([completed[each] for each in ids], with_creator(attempts[run], 0))
             completed |= {each.id: replace(each, is_cut_off=True) for own in cut_off.values() for each in own}
@@ -192,9 +199,18 @@ class VersionMetrics:
             # After a resume from an earlier step, the curves are no longer those that led to this version.
             if cuts and (moment.step is None or min(cuts) < max(moment.step, 1)):
                 step, points = moment.step, {}
-            metrics = {name: point.value for name, point in points.items()} | moment.metrics
-            derived.append(replace(version, step=step, metrics=choose_metrics(metrics, readings_of(version.custom))))
+            derived.append(_with_points(replace(version, step=step), points, moment))
         return derived
+
+    async def _derive_without_run(self, version: Artifact, revision: int) -> Artifact:
+        """Add the values of a version's logged model, which outlives its run and may still be evaluated."""
+        for source in await self._backend.reader.neighbours(version, EdgeCode.DEPENDENCIES, revision, Artifact):
+            if source.type == LOGGED_MODEL_TYPE:
+                (summaries,) = await self._backend.summaries.read([source.id], None, revision)
+                moment = _moment_of_logged_model(source, 0, summaries)
+                step = moment.step if version.step is None else version.step
+                return _with_passed(replace(version, step=step), moment.metrics, moment.datasets)
+        return version
 
     async def _read_moment(
         self, run: Execution, version: Artifact, outputs: Sequence[Artifact], revision: int
@@ -220,13 +236,7 @@ class VersionMetrics:
             self._db.get_key(self._keys.edge_at(run, EdgeCode.OUTPUTS, model.id), revision),
             self._backend.summaries.read([model.id], None, revision),
         )
-        step = output_step(edge.value.decode()) if edge else 0
-        # Step 0 is the client's default, for which it also attributes the run's first points to the model.
-        own = [each for each in summaries if step or each.step or each.time_ms >= model.create_time_ms]
-        own.sort(key=lambda each: (each.step, each.time_ms))
-        metrics = {each.name.partition(' ["')[0]: each.last for each in own}  # without the name of a data set
-        step = step or max((each.step for each in own), default=0)
-        return _Moment(step or None, model.create_time_ms, metrics)
+        return _moment_of_logged_model(model, output_step(edge.value.decode()) if edge else 0, summaries)
 
     async def _read_points(
         self, run: int, name: str, end: WriterSummary | None, moments: Sequence[_Moment], revision: int
@@ -282,7 +292,22 @@ def ordered_metric(order_by: str) -> str:
 
 
 def describe_doubt(versions: Sequence[Artifact], metric: str) -> str:
-    """Return a warning if the order of versions by a metric rests on one of two `readings`; otherwise nothing."""
+    """Return a warning if the order of versions by a metric may mislead; otherwise nothing."""
+    return ". ".join(filter(None, [_describe_datasets(versions, metric), _describe_readings(versions, metric)]))
+
+
+def _describe_datasets(versions: Sequence[Artifact], metric: str) -> str:
+    datasets = sorted({each.metric_datasets.get(metric, "") for each in versions if metric in each.metrics})
+    if len(datasets) < 2:
+        return ""
+    shown = ", ".join(repr(each) if each else "an unnamed one" for each in datasets[:5]) + ", …" * (len(datasets) > 5)
+    return (
+        f"The order by {metric!r} mixes values from different data sets: {shown}. A version shows the value that was "
+        "logged last. To compare versions on one data set, log its metric under a name of its own"
+    )
+
+
+def _describe_readings(versions: Sequence[Artifact], metric: str) -> str:
     readings = (readings_of(version.custom).get(metric) for version in versions)
     has_two = any(each and each.before != each.after for each in readings) or has_doubtful_interval(versions, metric)
     if not has_two and not any(is_unaligned(version, metric) for version in versions):
@@ -311,6 +336,44 @@ def sort_versions(versions: Sequence[Artifact], order_by: str) -> list[Artifact]
     return sorted(versions, key=key)
 
 
+def _moment_of_logged_model(model: Artifact, step: int, summaries: Sequence[WriterSummary]) -> _Moment:
+    """Return a logged model's values. Of those of one metric on several data sets, the last one counts."""
+    # Step 0 is the client's default, for which it also attributes the run's first points to the model.
+    own = [each for each in summaries if step or each.step or each.time_ms >= model.create_time_ms]
+    metrics, datasets = {}, dict[str, str]()
+    for summary in sorted(own, key=lambda each: (each.step, each.time_ms)):
+        name, _, dataset, digest = parse_series_name(summary.name, None)
+        metrics[name] = summary.last
+        datasets.pop(name, None)
+        if dataset:  # the client calls every unnamed one "dataset", so only the digest tells those apart
+            datasets[name] = f"{dataset} ({digest})" if digest else dataset
+    step = step or max((each.step for each in own), default=0)
+    return _Moment(step or None, model.create_time_ms, metrics, datasets)
+
+
+def _with_points(version: Artifact, points: Mapping[str, Point], moment: _Moment) -> Artifact:
+    """Return a version that has recorded no metrics, with its run's last points up to its moment."""
+    readings = readings_of(version.custom)
+    metrics = choose_metrics({name: point.value for name, point in points.items()}, readings)
+    origins: dict[str, MetricOrigin] = {
+        name: "logged" if point.step == moment.step else "inferred" for name, point in points.items()
+    }
+    version = replace(version, metrics=metrics, metric_origins=choose_origins(origins, readings))
+    return _with_passed(version, moment.metrics, moment.datasets)
+
+
+def _with_passed(version: Artifact, values: dict[str, float], datasets: Mapping[str, str]) -> Artifact:
+    """Return a version with values that a caller has logged for this very model."""
+    origins: dict[str, MetricOrigin] = dict.fromkeys(values, "passed")
+    others = {name: dataset for name, dataset in version.metric_datasets.items() if name not in values}
+    return replace(
+        version,
+        metrics=version.metrics | values,
+        metric_origins=version.metric_origins | origins,
+        metric_datasets={**others, **datasets},
+    )
+
+
 def _with_scores(version: Artifact, summaries: Sequence[WriterSummary], previous: Sequence[WriterSummary]) -> Artifact:
     """Return a version with the last value of each metric that was logged to the version itself.
 
@@ -322,7 +385,7 @@ def _with_scores(version: Artifact, summaries: Sequence[WriterSummary], previous
     scores = {name: end.last for name, end in _merge(summaries).items()}
     unscored = {name: each for name, each in readings_of(version.custom).items() if name not in scores}
     version = without_intervals(version, scores, {each.name for each in previous})
-    return replace(with_readings(version, unscored), metrics=version.metrics | scores)
+    return _with_passed(with_readings(version, unscored), scores, {})
 
 
 def _merge(summaries: Sequence[WriterSummary]) -> dict[str, WriterSummary]:

@@ -32,6 +32,7 @@ from replica.metadata.model import (
     asset_name_of,
 )
 from replica.metadata.scores.intervals import best_neighbours, find_foreign_copies, intervals_of
+from replica.metadata.scores.origins import best_measured
 from replica.metadata.scores.readings import possible_values
 from replica.metadata.scores.stray_values import StrayValues, is_unaligned, read_stray_values
 from replica.metadata.scores.version_metrics import VersionMetrics
@@ -169,6 +170,7 @@ def _find_spared(versions: Sequence[Artifact], strays: StrayValues, name: str, d
     metrics, properties = [each.metrics for each in versions], [each.custom for each in versions]
     waiting = [each.id in strays.waiting for each in versions]
     candidates = best_candidates(metrics, properties, waiting, name, direction)
+    candidates += best_measured(metrics, [each.metric_origins for each in versions], name, direction)
     return {strays.best, *_find_unranked(versions, name), *(versions[index].id for index in candidates)}
 
 

@@ -25,6 +25,7 @@ from replica.metadata.objects.staging import roll_back_dead
 from replica.metadata.space.planner import Planner, Scope, Step
 from replica.metadata.space.provenance import ProvenanceKeeper
 from replica.metadata.space.reports import Deletion, Progress, ignore_progress
+from replica.metadata.space.survivors import preserve_survivors
 from replica.metadata.storage.transaction import OPERATIONS_MAX, TransactionBuilder
 
 Selector: TypeAlias = Callable[[int], Awaitable[Sequence[int]]]
@@ -77,6 +78,7 @@ class PlanExecutor:
                 forks = await self._preserve_forks(steps, revision)
                 if not report.dry_run:
                     await ProvenanceKeeper(self._backend, revision).preserve(steps, forks)
+                    await preserve_survivors(self._backend, steps, revision)
                 await self._execute(steps, revision)
             except _PlanOutdated:
                 continue

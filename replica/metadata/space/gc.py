@@ -19,6 +19,7 @@ from replica.metadata.assets.renaming import RETIRED
 from replica.metadata.backend import Backend
 from replica.metadata.batching import map_concurrently
 from replica.metadata.errors import InvalidValue
+from replica.metadata.lifecycle.trash import find_taken_by_default
 from replica.metadata.model import (
     ARCHIVED,
     DELETED_PROPERTY,
@@ -216,8 +217,15 @@ class GarbageCollector:
             if policy.before_ms is not None and deleted_ms > policy.before_ms:
                 report.kept[obj.id] = f"{obj.label} was marked as deleted within the grace period"
             else:
-                due.append(obj.id)
-        return due
+                due.append(obj)
+        runs = {obj.id: obj for obj in due if isinstance(obj, Execution)}
+        spared = await find_taken_by_default(self._backend, list(runs.values()), revision)
+        for identity, home in spared.items():
+            report.kept[identity] = (
+                f"{runs[identity].label} belongs to {home.label}, and may be marked as deleted only because the "
+                "experiment 'default' was: restore it, or delete it permanently"
+            )
+        return [obj.id for obj in due if obj.id not in spared]
 
     async def _superseded(self, retention: Retention, revision: int) -> list[int]:
         runs = [run.id async for run in self._objects(lambda typedef: typedef.kind == "execution", revision)]

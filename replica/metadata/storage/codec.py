@@ -9,7 +9,16 @@ import msgspec
 
 from replica.client import KeyValue
 from replica.metadata.errors import UnitTooLarge
-from replica.metadata.model import OBJECT_BYTES_MAX, PURGED, RESERVED, AnyObject, Artifact, OutputPosition, TypeDef
+from replica.metadata.model import (
+    OBJECT_BYTES_MAX,
+    PURGED,
+    RESERVED,
+    AnyObject,
+    Artifact,
+    MetricOrigin,
+    OutputPosition,
+    TypeDef,
+)
 from replica.metadata.storage.addresses import MARK, to_uri
 from replica.metadata.storage.keys import Keys, type_number
 
@@ -23,12 +32,14 @@ import an artifact, but they preserve its custom properties."""
 
 
 class _OutputFields(msgspec.Struct, array_like=True):
-    """The fields of an `Artifact` that a run records when it logs one."""
+    """The fields of an `Artifact` that a run records when it logs one. Readers ignore further ones at the end."""
 
     position: OutputPosition | None = None
     step: int | None = None
     metrics: dict[str, float] = {}
     is_best: bool = False
+    metric_origins: dict[str, MetricOrigin] = {}
+    metric_datasets: dict[str, str] = {}
 
 
 NO_OUTPUT_FIELDS: Final = msgspec.structs.asdict(_OutputFields())
@@ -38,8 +49,11 @@ def stored_custom(obj: AnyObject) -> dict[str, Any]:
     """Return an object's custom properties as they are stored and exported."""
     if not isinstance(obj, Artifact) or (obj.position is None and obj.step is None and not obj.metrics):
         return obj.custom
-    fields = _OutputFields(obj.position, obj.step, obj.metrics, obj.is_best)
-    return obj.custom | {OUTPUT_PROPERTY: msgspec.to_builtins(fields)}
+    fields = _OutputFields(obj.position, obj.step, obj.metrics, obj.is_best, obj.metric_origins, obj.metric_datasets)
+    stored = list(msgspec.to_builtins(fields))
+    while stored[-1] == {}:  # a file has neither origins nor data sets
+        stored.pop()
+    return obj.custom | {OUTPUT_PROPERTY: stored}
 
 
 def _with_output_fields(artifact: Artifact) -> Artifact:

@@ -14,6 +14,7 @@ from replica.client.forking import GUARD
 from replica.client.options import Options
 from replica.client.port import scheme_of
 from replica.client.sync.late_lock import LateBoundLock
+from replica.metadata.tracking.file_stores import FILE_STORES
 
 R = TypeVar("R")
 
@@ -39,8 +40,6 @@ class ConnectionCache:
     def _reset(self) -> None:
         self._lock = LateBoundLock()
         self._idle: _Idle | None = None
-        self._shared: list[Store] = []
-        """The connections to ``file:`` stores, once for each of their users."""
 
     def call(self, url: str, options: Options, work: Callable[[Store], R]) -> R:
         """Run ``work`` with a connection, and release that."""
@@ -54,10 +53,7 @@ class ConnectionCache:
         ``work`` is repeated with a new connection if another cluster has taken over the addresses.
         """
         if scheme_of(url) == "file":
-            with self._lock.current():
-                in_use = (each for each in self._shared if (each.url, each.options) == (url, options))
-                self._shared.append(shared := next(in_use, None) or Store(url, options))
-            return self._discard_on_error(shared, work)
+            return self._discard_on_error(FILE_STORES.borrow(url, options), work)
         store = self._swap(None)
         if store is not None:
             if (store.url, store.options) == (url, options):
@@ -70,17 +66,8 @@ class ConnectionCache:
         try:
             return work(store)
         except BaseException:
-            self.discard(store)
+            store.close()
             raise
-
-    def discard(self, store: Store) -> None:
-        """Close a connection, unless another call still shares it."""
-        with self._lock.current():
-            if store in self._shared:
-                self._shared.remove(store)
-            if store in self._shared:
-                return
-        store.close()
 
     def close(self) -> None:
         """Close the idle connection, if there is one."""
@@ -94,7 +81,7 @@ class ConnectionCache:
         reusable = scheme_of(store.url) in {"", "synod", "shaped"} and threading.main_thread().is_alive()
         surplus = self._swap(store) if reusable else store
         if surplus is not None:
-            self.discard(surplus)
+            surplus.close()
 
     def _swap(self, store: Store | None) -> Store | None:
         """Make ``store`` the idle connection, and return the previous one."""

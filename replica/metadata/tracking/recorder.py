@@ -22,6 +22,7 @@ from replica.client.errors import Closed
 from replica.datasets.interfaces import OpenedVersion
 from replica.metadata.arguments import as_dict, as_text, id_of
 from replica.metadata.assets.aliases import model_aliases
+from replica.metadata.assets.media_names import parse_media_name
 from replica.metadata.errors import InvalidValue
 from replica.metadata.lifecycle.records import LATER_VALUES_FORMAT, READINGS_FORMAT, RETENTION_FORMAT, Header
 from replica.metadata.metrics.names import flatten_metric
@@ -32,6 +33,7 @@ from replica.metadata.objects.params import PARAMS_MAX, batches, flatten
 from replica.metadata.objects.tags import TAGS_MAX, GivenTags, convert_tags
 from replica.metadata.properties import validate_custom
 from replica.metadata.scores.call_order import NO_CALL
+from replica.metadata.scores.origins import origins_of_copy
 from replica.metadata.scores.version_series import MODEL_METRICS_MAX
 from replica.metadata.space.deleter import validate_keep_best, validate_retention
 from replica.metadata.storage.addresses import artifact_location
@@ -104,6 +106,10 @@ def _mask_secrets(params: dict[str, Any]) -> dict[str, Any]:
     return masked
 
 
+def _is_vector(value: object) -> bool:
+    return isinstance(value, list | tuple) or getattr(value, "ndim", 0) == 1
+
+
 class Replay:
     """Copies of points and media, for an attempt that starts at step 0 and so removes them."""
 
@@ -149,6 +155,7 @@ class Recorder:
         self._file_time_ms = 0
         self._last_points: Points | None = None
         self._metric_names: set[str] = set()
+        self._histogram_names: set[str] = set()
         self._warned: set[str] = set()
         self._notes: list[LoggedFile] = []
         self._closed = False
@@ -252,6 +259,10 @@ class Recorder:
                     if media_step is None:
                         raise
                     self._add_media(valid, value, *media_step)
+                else:
+                    # A list of one number is a point. Among lists of varying length, it is a histogram too.
+                    if media_step is not None and valid in self._histogram_names and _is_vector(value):
+                        self._add_media(valid, [checked[valid]], *media_step)
             except InvalidValue as error:
                 if not skip_invalid:
                     raise
@@ -279,6 +290,8 @@ class Recorder:
                     relative=relative,
                 )
                 self.files.add_media(record, content)
+                if (name := parse_media_name(path)) is not None and name.kind == "histograms":
+                    self._histogram_names.add(key)
                 if self.replay is not None:
                     self.replay.add(record, content)
         except Exception as error:  # noqa: BLE001 - the value's library may raise anything, which must not end a training
@@ -460,7 +473,11 @@ class Recorder:
                 "model metrics",
                 f"a version keeps only the {MODEL_METRICS_MAX} metrics with the shortest names; metrics= selects them",
             )
-        return Checkpoint(step, relative, values, keep_best=keep_best)
+        if metrics is None:
+            origins = origins_of_copy(values, self.saved.calls, (step, relative))
+        else:
+            origins = dict.fromkeys(values, "passed")
+        return Checkpoint(step, relative, values, keep_best=keep_best, origins=origins)
 
     def _with_time(self, record: LoggedFile) -> LoggedFile:
         """Give a file the current time, which keeps this process's order even if the clock steps back."""

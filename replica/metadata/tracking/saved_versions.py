@@ -96,12 +96,12 @@ class SavedVersions:
         self, step: int, relative: bool, values: Mapping[str, float]
     ) -> tuple[dict[str, list[str]] | None, LaterValues | None]:
         """Note a call of ``log``, and return its `Points.versions` and `Points.notes`, which usually are None."""
-        next_step = self.calls.next_step
-        call = self.calls.add(step, relative, values)
-        if not self._models:
-            return None, None
-        matched = {}
-        with self._lock:
+        with self._lock:  # a save in another thread must find the call either matched or not yet recorded
+            next_step = self.calls.next_step
+            call = self.calls.add(step, relative, values)
+            if not self._models:
+                return None, None
+            matched = {}
             notes, self._notes = self._notes, {}
             for series, check in self._models.values():
                 matches = series.match(call, values, (self._saves, call.moves), notes)
@@ -150,9 +150,10 @@ class SavedVersions:
         self._log_warnings()
 
     def later_values(self, model: str) -> LaterValues:
-        """Return the values and the readings that a model's versions have by now."""
+        """Return the values and the readings that a model's versions have received since their saves."""
         later = LaterValues()
         with self._lock:
             for version in self._models[model][0] if model in self._models else ():
-                later |= {version.external_id: version.metrics} | version.notes
+                received = {name: value for name, value in version.metrics.items() if version.facts_of(name).own}
+                later |= {version.external_id: received} | version.notes
             return {subject: dict(values) for subject, values in later.items()}

@@ -15,6 +15,8 @@ from replica.metadata.batching import map_concurrently
 from replica.metadata.errors import NotFound, WrongState
 from replica.metadata.identifiers import MODEL_PREFIX, mlflow_experiment_id
 from replica.metadata.lifecycle.experiments import read_experiments, read_experiments_of_all
+from replica.metadata.lifecycle.trash import find_other_home
+from replica.metadata.metrics.names import parse_series_name
 from replica.metadata.mlflow.entities import Metric, Pair, json_number
 from replica.metadata.mlflow.errors import MlflowError, invalid, not_found
 from replica.metadata.mlflow.experiments import ExperimentStore, require_active
@@ -24,6 +26,7 @@ from replica.metadata.mlflow.models.entities import LoggedModel, LoggedModelData
 from replica.metadata.mlflow.models.mapping import LoggedDetails
 from replica.metadata.mlflow.validation import remove_tag, validate_count, validate_length
 from replica.metadata.model import (
+    DEFAULT_EXPERIMENT,
     DELETED_PROPERTY,
     LIVE,
     LOGGED_MODEL_TYPE,
@@ -122,9 +125,15 @@ class LoggedModelStore:
         return found
 
     async def _is_deleted(self, model: Artifact, at: int | None) -> bool:
-        """Return True if a model or its experiment is deleted."""
+        """Return True if a model or its experiment is deleted. ``default`` spares it together with its run."""
         revision = await self._db.revision() if at is None else at
-        return is_deleted(model) or any(map(is_deleted, await read_experiments(self._backend, model.id, revision)))
+        if is_deleted(model):
+            return True
+        deleted = [each.name for each in await read_experiments(self._backend, model.id, revision) if is_deleted(each)]
+        if deleted != [DEFAULT_EXPERIMENT]:
+            return bool(deleted)
+        runs = await self._db.read_ids(self._db.keys.edges_of(model.id, EdgeCode.PRODUCERS), revision)
+        return not any(map(find_other_home, (await read_experiments_of_all(self._backend, runs, revision)).values()))
 
     async def info(self, model_id: str, at: int | None = None) -> LoggedModelInfo:
         """Return the attributes of a model that is not deleted, without its tags and experiment."""
@@ -175,7 +184,7 @@ class LoggedModelStore:
         info = mapping.to_logged_info(model, {})
         found: list[Metric] = []
         for name in await self._backend.points.metric_names(model, at=revision):
-            key, run_id, dataset, digest = mapping.parse_series_name(name, info.source_run_id or None)
+            key, run_id, dataset, digest = parse_series_name(name, info.source_run_id or None)
             found += [
                 Metric(key, json_number(each.value), each.time_ms, each.step, info.model_id, dataset, digest, run_id)
                 async for each in self._backend.points.metric(model, name, at=revision)

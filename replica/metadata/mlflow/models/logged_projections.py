@@ -11,10 +11,11 @@ from typing import Any, get_args
 from replica.metadata.backend import Backend
 from replica.metadata.index import topics
 from replica.metadata.index.definitions import Aspect, Partition, Projection
+from replica.metadata.metrics.names import parse_series_name
 from replica.metadata.metrics.summaries import latest_points, point_order
 from replica.metadata.mlflow.models.entities import DatasetFilter, LoggedModel, ModelStatus
 from replica.metadata.mlflow.models.logged import LoggedModelStore
-from replica.metadata.mlflow.models.mapping import parse_series_name, to_logged_info
+from replica.metadata.mlflow.models.mapping import to_logged_info
 from replica.metadata.model import Artifact, Point, is_deleted
 from replica.metadata.objects.params import read_params
 from replica.metadata.query.syntax import Field

@@ -131,16 +131,6 @@ def series_name(metric: Metric, run_id: str, source_run_id: str | None) -> str:
     return metric.key if labels == [source_run_id, "", ""] else f"{metric.key} {json.dumps(labels, ensure_ascii=False)}"
 
 
-def parse_series_name(name: str, source_run_id: str | None) -> tuple[str, str | None, str | None, str | None]:
-    """Return the key, run id, data set name and data set digest that `series_name` encoded."""
-    key, bracket, rest = name.partition(' ["')
-    try:
-        run_id, dataset, digest = msgspec.json.decode(bracket + rest, type=tuple[str, str, str])
-    except msgspec.MsgspecError:
-        return name, source_run_id, None, None
-    return key, run_id or None, dataset or None, digest or None
-
-
 def validate_model_name(name: str) -> str:
     """Return a name that a model may have. Raises `MlflowError`."""
     if not name.strip():

@@ -15,6 +15,7 @@ from weakref import WeakSet
 
 from replica.client.errors import Unavailable
 from replica.metadata.lifecycle.records import MEDIA_FORMAT, RETENTION_FORMAT
+from replica.metadata.scores.origins import best_measured
 from replica.metadata.scores.stray_values import is_borrowed
 from replica.metadata.space.checkpoints import best_candidates, checkpoint_directory
 from replica.metadata.tracking.artifacts.file_copies import FileCopies
@@ -177,15 +178,7 @@ class FileQueue:
             series = [file for file in self._files if (file.record.name, file.record.model) == (newest.name, False)]
         else:
             series = [file for file in self._files if same_series(file.record, newest)]
-        spared = [file for file in series if file.record.checkpoint.is_best][-1:]
-        keep_best = {name: best for file in series for name, best in file.record.checkpoint.keep_best.items()}
-        later = self._later_values(newest.name) if keep_best else {}
-        records = [model_with_later_values(file.record, later) for file in series]
-        metrics, properties = [each.checkpoint.metrics for each in records], [each.properties for each in records]
-        for name, direction in keep_best.items():
-            spared += [file for file, own in zip(series, metrics, strict=True) if name not in own]
-            waiting = [is_borrowed(own, each, name) for own, each in zip(metrics, properties, strict=True)]
-            spared += [series[index] for index in best_candidates(metrics, properties, waiting, name, direction)]
+        spared = self._find_spared(series, newest.name)
         moved: set[str] = set()
         for age, file in enumerate(reversed(series)):
             is_stuck = self._files[file].background and (self.outage or file.error) and file is not self._in_flight
@@ -194,6 +187,21 @@ class FileQueue:
                 del self._files[file]
                 self._warn_once("superseded", f"waiting checkpoints of {newest.name} beyond keep= are not uploaded")
             moved.update(file.record.aliases)
+
+    def _find_spared(self, series: list[WaitingFile], model: str) -> list[WaitingFile]:
+        """Return the waiting checkpoints that may be the best."""
+        spared = [file for file in series if file.record.checkpoint.is_best][-1:]
+        keep_best = {name: best for file in series for name, best in file.record.checkpoint.keep_best.items()}
+        later = self._later_values(model) if keep_best else {}
+        records = [model_with_later_values(file.record, later) for file in series]
+        metrics, properties = [each.checkpoint.metrics for each in records], [each.properties for each in records]
+        origins = [each.checkpoint.origins for each in records]
+        for name, direction in keep_best.items():
+            spared += [file for file, own in zip(series, metrics, strict=True) if name not in own]
+            waiting = [is_borrowed(own, each, name) for own, each in zip(metrics, properties, strict=True)]
+            spared += [series[index] for index in best_candidates(metrics, properties, waiting, name, direction)]
+            spared += [series[index] for index in best_measured(metrics, origins, name, direction)]
+        return spared
 
     # --------------------------------------------------------------------------------------------------------- waiting
 

@@ -30,8 +30,9 @@ class ExitStatus:
 
     def __init__(self) -> None:
         self.uncaught: SystemExit | None = None
-        self.child_error: BaseException | None = None
-        """What has ended this process, if it is a child of ``multiprocessing``."""
+        self._child_error: BaseException | None = None
+        self._unwound: list[BaseException] = []
+        """The exceptions that have left a frame right below the one that starts a child of ``multiprocessing``."""
         self._is_installed = False
         self._outermost: FrameType | None = None
 
@@ -52,21 +53,31 @@ class ExitStatus:
             atexit.register(monitoring.set_events, tool, 0)  # the callback needs this module's globals
 
     @property
+    def child_error(self) -> BaseException | None:
+        """What has ended this process, if it is a child of ``multiprocessing``."""
+        # A decorator may give ``run`` any name. But the generators and finalizers that its return releases unwind at
+        # the same depth, so only an exception that has reached the starting frame counts.
+        for error in self._unwound:
+            if error.__traceback__ is not None and _starts_child(error.__traceback__.tb_frame):
+                return error
+        return self._child_error
+
+    @property
     def is_unknown(self) -> bool:
         """True in an exit handler if an exception has ended the program, and it was not `uncaught`."""
         if self.uncaught is not None or (frame := self._outermost) is None:
             return False
         return frame.f_code.co_code[frame.f_lasti] != dis.opmap["RETURN_VALUE"]
 
-    def _on_unwind(self, code: CodeType, _offset: int, error: BaseException) -> None:
+    def _on_unwind(self, _code: CodeType, _offset: int, error: BaseException) -> None:
         if isinstance(error, SystemExit) and sys._getframe(1).f_back is None and _is_main_thread():
             self.uncaught = error
-        elif code.co_name == "run" and _starts_child(sys._getframe(1).f_back):
-            self.child_error = error
+        elif _starts_child(sys._getframe(1).f_back):
+            self._unwound.append(error)
 
     def note_child_exit(self, error: BaseException | None) -> None:
         """Note how a child of ``multiprocessing`` has ended. The outermost frame says nothing about that."""
-        self.child_error, self._outermost = self.child_error or error, None
+        self._child_error, self._outermost = self._child_error or error, None
 
     def _wrap_exit(self) -> None:
         original = sys.exit

@@ -1,8 +1,11 @@
-"""The runs that a process has left open, and which of them its failure concerns. No I/O.
+"""The runs that a process has left open, and which of them its failure concerns.
 
 A sweep may start one run for each trial and finish none. Runs may also overlap on purpose, so a new one closes nothing.
 A failure spares only a run that the process has *left behind*: it has logged metrics before, but nothing after, the
 start of an unrelated run that is still open. A keyed or resumed run is never spared, since it could not be resumed.
+
+A training that starts an evaluation run in each epoch makes the same calls as a sweep. So a spared run records the
+failure, and the process warns.
 """
 
 from __future__ import annotations
@@ -12,7 +15,10 @@ from typing import Final
 
 import msgspec
 
+from replica.metadata.model import LATER_FAILURE_TAG
+from replica.metadata.tracking.processes.failures import end_for
 from replica.metadata.tracking.recorder import Recorder
+from replica.metadata.tracking.settings import logger
 
 
 class _OpenRun(msgspec.Struct):
@@ -33,7 +39,7 @@ class OpenRuns:
     def __init__(self) -> None:
         self._runs: dict[Recorder, _OpenRun] = {}
         self._starts = 0
-        self._is_exiting = False
+        self._is_exiting = self._has_warned = False
 
     def add(self, started: Recorder) -> None:
         """Note the start of a run that this process owns."""
@@ -72,6 +78,24 @@ class OpenRuns:
             return False
         later = (other for other, each in self._runs.copy().items() if each.number >= run.idle_from)
         return run.activity == recorder.activity and any(recorder not in self._ancestors(other) for other in later)
+
+    def note_spared(self, recorder: Recorder, error: BaseException | None) -> None:
+        """Record the process's failure, if any, on a run that it has left behind. One warning covers all of them."""
+        reason = end_for(error, terminated=False, mask=recorder.mask).error
+        if not reason or recorder.config.disabled:
+            return
+        recorder.set_tags({LATER_FAILURE_TAG: reason})
+        if not self._has_warned:
+            self._has_warned = True
+            spared = [str(each.header.ref) for each in self._runs.copy() if self.is_left_behind(each)]
+            logger.warning(
+                "the process has failed after it had moved on from run %s, which therefore ends as COMPLETE, with the "
+                "tag %s%s. If it was still training, start the later runs with parent=, or write "
+                "`with synod.start_run() as run:`, so that it ends as FAILED",
+                spared[0],
+                LATER_FAILURE_TAG,
+                f" (as do {len(spared) - 1} more)" if spared[1:] else "",
+            )
 
     def _ancestors(self, recorder: Recorder) -> Iterator[Recorder]:
         while (run := self._runs.get(recorder)) and run.parent:

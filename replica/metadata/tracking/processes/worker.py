@@ -169,7 +169,7 @@ class Worker:
             _WORKERS.pop(key, None)
         self.close()
         atexit.unregister(self.close)
-        CONNECTIONS.discard(self._store)
+        self._store.close()
 
     def close(self, timeout_s: float | None = None) -> None:
         """Hand the log over to the owner, or upload it within a bounded time."""

@@ -14,7 +14,7 @@ from replica.metadata.errors import RunLost
 from replica.metadata.lifecycle.records import Begin, End, Header  # noqa: F401 - pickles of runs name them here
 from replica.metadata.metrics.columns import by_step
 from replica.metadata.metrics.rows import Series
-from replica.metadata.model import MODEL_TYPE, Artifact, Best, Point
+from replica.metadata.model import MODEL_TYPE, Artifact, Best, MetricOrigin, Point
 from replica.metadata.scores.later_values import LaterValues, with_later_values
 
 
@@ -66,6 +66,7 @@ class Checkpoint(msgspec.Struct, frozen=True, omit_defaults=True):
     keep_best: dict[str, Best] = {}
     notes: LaterValues = {}
     """The readings that this save reveals, of its own version and of earlier ones."""
+    origins: dict[str, MetricOrigin] = {}
 
 
 class LoggedFile(msgspec.Struct, frozen=True, array_like=True, tag=4):
@@ -184,7 +185,8 @@ def model_with_later_values(record: LoggedFile, later: LaterValues) -> LoggedFil
         external_id=record.external_id,
         custom=record.properties,
         metrics=record.checkpoint.metrics,
+        metric_origins=record.checkpoint.origins,
     )
     version = with_later_values(draft, later)
-    checkpoint = msgspec.structs.replace(record.checkpoint, metrics=version.metrics)
+    checkpoint = msgspec.structs.replace(record.checkpoint, metrics=version.metrics, origins=version.metric_origins)
     return msgspec.structs.replace(record, properties=version.custom, checkpoint=checkpoint)

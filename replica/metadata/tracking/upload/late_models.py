@@ -156,7 +156,13 @@ class OutputRegistrar:
         step = checkpoint.step
         if step is not None and checkpoint.relative:
             step = None if attempt is None or attempt.first_step is None else attempt.first_step + step
-        return {"position": position, "step": step, "metrics": checkpoint.metrics, "is_best": checkpoint.is_best}
+        return {
+            "position": position,
+            "step": step,
+            "metrics": checkpoint.metrics,
+            "metric_origins": checkpoint.origins,
+            "is_best": checkpoint.is_best,
+        }
 
     def note_committed(self, record: LoggedFile) -> None:
         """Note that the last `write` has taken effect. Only a replay defers its reports to `flush`."""
