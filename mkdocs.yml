@@ -86,12 +86,14 @@ nav:
           - how-to/porting.md
           - how-to/frameworks.md
           - how-to/promotions.md
+          - how-to/pipeline.md
           - how-to/protect.md
           - how-to/compute-cluster.md
           - how-to/mlflow.md
           - how-to/traces.md
           - how-to/optuna.md
           - how-to/import.md
+          - how-to/leave-for-mlflow.md
           - how-to/files.md
           - how-to/media.md
           - how-to/move-and-back-up.md

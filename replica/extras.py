@@ -23,6 +23,7 @@ _ROOT: Final = Path(__file__).parents[1]
 _MODULES: Final = {
     "graphql-core": "graphql",
     "hdrhistogram": "hdrh",
+    "mlflow-skinny": "mlflow",
     "nvidia-ml-py": "pynvml",
     "pyyaml": "yaml",
     "scikit-learn": "sklearn",

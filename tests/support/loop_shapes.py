@@ -1,6 +1,7 @@
 """The table of training loops that specifies which values a version gets, and a player that any release can run.
 
 ``python loop_shapes.py FILE`` writes how the release that it imports ranks and prunes each loop.
+With ``--numbers`` after that, it writes the versions themselves.
 """
 
 import json
@@ -228,11 +229,25 @@ def outcome(store, shape, weights, *, offline):
     return {"ranks": is_first, "prunes": best in epochs(md), "keeps": best in epochs(retained)}
 
 
+def orders_and_kept(store, shape, weights):
+    """Return the numbers of the versions: by rank, after ``prune``, and after ``keep_best``."""
+
+    def numbers(md, order_by=None):
+        return [version.version for version in md.model_versions("net", order_by=order_by)]
+
+    md = play(store, shape.calls, weights)
+    order = numbers(md, "metrics.val")
+    md.prune(md.find("synod.run").items[0], pattern="net", **RETENTION)
+    return [order, numbers(md), numbers(play(store, shape.calls, weights, **RETENTION | {"keep": shape.keep}))]
+
+
 if __name__ == "__main__":
     os.environ["PATH"] = ""  # without git, runs record no commit
     with synod.connect(timeout_s=60) as connection:
         outcomes = {
-            name: [outcome(connection, each, Path("weights"), offline=offline) for offline in (False, True)]
+            name: orders_and_kept(connection, each, Path("weights"))
+            if "--numbers" in sys.argv
+            else [outcome(connection, each, Path("weights"), offline=offline) for offline in (False, True)]
             for name, each in SHAPES.items()
         }
     Path(sys.argv[1]).write_text(json.dumps(outcomes))

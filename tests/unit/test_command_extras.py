@@ -45,6 +45,7 @@ FEATURES = {
     "replica.datasets.content.publishing.file_store:_put": ("data", "datasets"),
     "replica.gateways.etcd.http1:": ("etcd", "etcd"),
     "replica.metadata.rendering.run_frame:to_run_frame": ("data", "tracking"),
+    "replica.metadata.to_mlflow.job:": ("mlflow", "leave-for-mlflow"),
     "replica.metadata.tracking.artifacts.images:_to_pixels": ("data", "media"),
     "replica.metadata.tracking.artifacts.images:to_array": ("data", "media"),
     "replica.metadata.tracking.artifacts.media:encode_histogram": ("data", "media"),

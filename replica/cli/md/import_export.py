@@ -13,6 +13,7 @@ from replica.cli.connection import open_store
 from replica.cli.exit_status import EXIT_STATUS_HELP, FAILED, exit_on_error, fail
 from replica.cli.local_store import with_local_default
 from replica.cli.md.common import at_option, check_source, check_team, extra_exit_statuses, store_options
+from replica.cli.md.mlflow_export import export_to_server
 from replica.extras import MissingExtra, missing_extra, require
 from replica.text.output import json_text, printable
 from replica.text.plurals import counted
@@ -52,7 +53,7 @@ def target_connection(connection: dict[str, Any], *, dry_run: bool, create: bool
 
 
 @click.command("export", epilog=EXIT_STATUS_HELP)
-@click.argument("file", metavar="FILE")
+@click.argument("file", metavar="FILE|mlflow")
 @click.argument("type", default="-")
 @click.argument("filter", default="")
 @at_option
@@ -74,11 +75,21 @@ def export_command(
     The format is JSON Lines; - writes to standard output. A FILE that ends in .parquet becomes a directory of Parquet
     tables. An experiment is exported with its traces, whose spans are read from the artifact root. An export has no
     files: to back up, use `synod backup --all`, or `synod md backup` for one store.
+
+    `synod md export mlflow URL` instead copies the experiments, runs and models, with their files, to an MLflow server,
+    and lists what MLflow cannot hold. Repeat it to continue after an interruption, or to add what is new.
     """
     from replica.metadata import AsyncMetadata, Metadata
     from replica.metadata.traces.store import open_traces
     from replica.metadata.transfer import export, write_lines
     from replica.metadata.transfer.files import exported_to
+
+    if file == "mlflow" and "://" in type:  # without a URL, it is the name of a file
+        if filter:
+            raise click.UsageError("an export to MLflow takes no filter")
+        connection = with_local_default(connection, strict=True)
+        export_to_server(type, at=at, artifacts=artifacts, as_json=as_json, prefix=prefix, **connection)
+        return
 
     def warn(problem: str) -> None:
         click.echo(f"left out: {printable(problem)}", err=True)

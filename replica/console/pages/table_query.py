@@ -99,6 +99,13 @@ class TableQuery(msgspec.Struct, frozen=True, kw_only=True):
             conditions.append(DELETED_FILTER if self.deleted else ACTIVE_FILTER)
         if self.kind == "context" and not self.type:
             conditions.append(f"type != '{REGISTERED_MODEL_TYPE}'")
+        return self._filter_with(conditions)
+
+    def only_complete(self) -> str:
+        """Return this table's URL without its unfinished runs."""
+        return self.link(filter=self._filter_with(["state = 'COMPLETE'"]))
+
+    def _filter_with(self, conditions: list[str]) -> str:
         return add_conditions(name_search(self.filter) if is_plain_text(self.filter) else self.filter, conditions)
 
     def position_of(self, error: FilterError) -> int:

@@ -5,8 +5,12 @@ import json
 import math
 import re
 
-from replica.console.pages import run_list
+import pytest
+
+from replica.console.pages import models, run_list
 from replica.metadata.metrics.ranking import best_direction, rank_metrics
+from tests.support.space import log_model
+from tests.unit.console.test_deletion import api, root  # noqa: F401 - a fixture
 
 RESULTS = ["val/acc1", "val/acc5", "val/loss", "train/loss"]
 COUNTERS = ["epoch", "grad_norm", "lr", "perf/data_time", "perf/memory", "perf/speed"]
@@ -54,3 +58,67 @@ async def test_an_experiment_lists_its_best_runs_beside_their_curves(console, mo
     assert listed(comparison) == listed(page)
     monkeypatch.setattr(run_list, "COMPARED_MAX", 2)
     assert listed(await console.get(path)) == listed(page)[:2]  # the best is the oldest
+
+
+@pytest.mark.parametrize(
+    ("direction", "names"),
+    [
+        ("min", "validation_0-mlogloss valid_0-l2 merror rmsle multi_logloss neg_log_likelihood neg_loss l1"),
+        ("max", "test_neg_mean_squared_error neg_log_loss neg_brier_score d2_absolute_error_score ndcg@5 l2/acc"),
+        (None, "grad_l2 val_cost"),
+    ],
+)
+def test_the_metrics_of_common_libraries_have_their_direction(direction, names):
+    assert [name for name in names.split() if best_direction(name) != direction] == []
+
+
+async def test_a_declared_direction_comes_first_and_without_any_no_run_is_the_best(console):
+    path = await log_runs(console.md, [0.1, 0.9])
+    assert 'class="ranked"' not in (await console.get(f"{path}?rank=lr")).text
+    await console.md.define_type("synod.run", kind="execution", metrics={"lr": "min", "val/acc1": "min"})
+    for name in ("lr", "val/acc1"):
+        page = await console.get(f"{path}?rank={name}")
+        assert (listed(page)[0], 'class="ranked"' in page.text) == ("&lt;0", True)
+
+
+async def test_a_group_names_its_unfinished_runs_and_can_leave_them_out(console):
+    for value, status in ((0.875, "FINISHED"), (0.125, "FAILED")):
+        run = (await api(console, "runs/create", run_name="same"))["run"]["info"]["run_id"]
+        await api(console, "runs/log-metric", run_id=run, key="acc", value=value, timestamp=1)
+        await api(console, "runs/update", run_id=run, status=status)
+    for words in ("", "same", "metrics.acc > 0 OR name = 'x'"):
+        page = await console.get("/runs", params={"group": "*", "filter": words})
+        assert "includes 1 failed" in page.text
+        page = await console.get(html.unescape(re.search(r'href="([^"]*)">Leave those out', page.text)[1]))
+        assert (page.status_code, "0.875" in page.text, "0.125" in page.text) == (200, True, False)
+
+
+async def test_a_model_shows_the_aliases_of_other_pages_and_marks_inferred_values(console, monkeypatch):
+    monkeypatch.setattr(models, "PER_PAGE", 2)
+    async with console.md.execution("synod.run") as run:
+        await log_model(run, b"", metrics={"acc": 0}, aliases="production")
+        await run.log(0, {"acc": 1})
+        for step in (0, 1):
+            await log_model(run, b"", step=step)
+    for query in ("", "?order=-metrics.acc"):
+        page = (await console.get(f"/models/net{query}")).text
+        assert ("<b>@production</b>" in page, page.count("~</abbr>")) == (True, 1)
+
+
+async def test_an_order_that_mixes_data_sets_names_them(console, caplog):
+    await api(console, "registered-models/create", name="m")
+    for scores in ({"train": 0.97, "<test>": 0.93}, {"<test>": 0.7, "train": 0.95}):
+        run = (await api(console, "runs/create"))["run"]["info"]["run_id"]
+        model = (await api(console, "logged-models", experiment_id="0", source_run_id=run))["model"]["info"]["model_id"]
+        for time_ms, (name, value) in enumerate(scores.items(), 1):
+            point = {"key": "acc", "value": value, "timestamp": time_ms, "step": 1, "dataset_name": name}
+            await api(console, "runs/log-metric", run_id=run, model_id=model, dataset_digest="d", **point)
+        await api(console, "model-versions/create", name="m", source=f"models:/{model}", run_id=run, model_id=model)
+    ranked = await console.md.model_versions("m", order_by="-metrics.acc")
+    assert [(each.metrics["acc"], each.metric_datasets["acc"]) for each in ranked] == [
+        (0.95, "train (d)"),
+        (0.93, "<test> (d)"),
+    ]
+    page = (await console.get("/models/m?order=-metrics.acc")).text
+    assert all("mixes values from different data sets" in text for text in (caplog.text, page))
+    assert "on &lt;test&gt; (d)" in page

@@ -57,3 +57,8 @@ async def test_free_space(guide, four_versions):
 async def test_publish_and_read_a_table(guide, tmp_path):
     (tmp_path / "staff.csv").write_text("id,name,age\n1,Ann,31\n2,Bo,58\n")
     await guide.follow()
+
+
+@pytest.mark.manual("how-to/pipeline.md")
+def test_a_pipeline_skips_its_completed_stages(guide):
+    assert doctest.testfile(str(DOCS / "how-to/pipeline.md"), module_relative=False, encoding="utf-8") == (0, 16)

@@ -22,6 +22,7 @@ from replica.metadata.lifecycle.legacy import guess_alias_change
 from replica.metadata.lifecycle.records import Header
 from replica.metadata.model import MODEL_TYPE, PUBLISHED, Artifact, OutputPosition, now_ms
 from replica.metadata.scores.later_values import move_notes
+from replica.metadata.scores.origins import best_measured
 from replica.metadata.scores.version_metrics import VersionMetrics
 from replica.metadata.space.checkpoints import best_candidates
 from replica.metadata.storage.keys import EdgeCode
@@ -211,8 +212,13 @@ async def _is_best(
     metrics.insert(earlier, checkpoint.metrics)
     properties = [version.custom for version in versions]
     properties.insert(earlier, record.properties)
+    origins = [version.metric_origins for version in versions]
+    origins.insert(earlier, checkpoint.origins)
     waiting = [False] * len(metrics)
-    return any(earlier in best_candidates(metrics, properties, waiting, *each) for each in checkpoint.keep_best.items())
+    return any(
+        earlier in best_candidates(metrics, properties, waiting, *each) + best_measured(metrics, origins, *each)
+        for each in checkpoint.keep_best.items()
+    )
 
 
 async def _read_later_changes(

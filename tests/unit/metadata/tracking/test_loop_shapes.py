@@ -29,8 +29,8 @@ from tests.support.loop_shapes import (
     requeued,
     without,
 )
-from tests.support.releases import LAST_AT_LEVEL_5, LAST_AT_LEVEL_6, environment_of, released_sources
-from tests.unit.metadata.tracking.test_best_checkpoint import BEST, contents, save  # noqa: F401 - a fixture
+from tests.support.releases import LAST_AT_LEVEL_5, LAST_AT_LEVEL_6, PREVIOUS, environment_of, released_sources
+from tests.unit.metadata.tracking.test_best_checkpoint import BEST, command, contents, save  # noqa: F401 - a fixture
 from tests.unit.metadata.tracking.test_requeue import PREEMPTED, job, local_store  # noqa: F401 - fixtures
 
 # ruff: noqa: F811
@@ -217,3 +217,45 @@ def test_a_rollback_cuts_off_the_same_versions_in_any_order_of_syncs(job, save, 
     job.start(step=step).finish()
     assert not job.sync()
     assert [each.is_cut_off for each in job.md.model_versions("net")] == [False, False, True, True]
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(1200)
+def test_every_loop_has_the_last_releases_order_and_keeps_at_least_its_versions(job, tmp_path):
+    sources = released_sources(tmp_path / "release", PREVIOUS)
+    line = [sys.executable, shutil.copy(loop_shapes.__file__, sources), "numbers.json", "--numbers"]
+    subprocess.run(line, cwd=tmp_path, env=environment_of(sources) | {"SYNOD_ENDPOINTS": job.store.url}, check=True)
+    released = json.loads((tmp_path / "numbers.json").read_bytes())
+    for name, shape in SHAPES.items():
+        before, now = released[name], loop_shapes.orders_and_kept(job.store, shape, tmp_path / "weights")
+        assert now[0] == before[0], name
+        assert all(set(old) <= set(new) for old, new in zip(before, now, strict=True)), name
+        assert now == before or any(call.action == "save" for call in shape.calls), name
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize("saves_first", [False, True])
+@pytest.mark.parametrize("way", ["online", "spool", "outage", "prune"])
+def test_validating_every_third_epoch_and_saving_every_second_keeps_the_best_validated(
+    job, save, monkeypatch, way, saves_first
+):
+    def fail(*_, **__):
+        raise StorageUnreachable("down")
+
+    losses = {3: 0.1, 6: 0.4, 9: 0.2, 12: 0.5, 15: 0.3}  # the best weights were never saved
+    with job.start(step=0, offline=way == "spool") as run, monkeypatch.context() as outage:
+        if way == "outage":
+            outage.setattr("replica.metadata.tracking.artifacts.files._upload", fail)
+        for epoch in range(1, 17):
+            run.log({"train": epoch}, step=epoch)
+            for action in ("save", "val") if saves_first else ("val", "save"):
+                if action == "val" and epoch in losses:
+                    run.log({"val": losses[epoch]}, step=epoch)
+                elif action == "save" and epoch % 2 == 0:
+                    save(run, epoch, step=epoch, background=way == "outage", **{} if way == "prune" else BEST)
+                    run._started._recorder.files.wait()
+    assert not job.sync()
+    job.md.prune(job.run, pattern="net", **BEST)
+    origins = {each.step: each.metric_origins.get("val") for each in job.md.model_versions("net")}
+    assert (origins.get(4), origins.get(6), origins.get(12)) == ("inferred", "logged", None)
+    assert "~0.1" in command(job, "versions", "net").stdout

@@ -12,6 +12,8 @@ import numpy as np
 import pytest
 
 import synod
+from replica.client import Store
+from replica.metadata.assets.media_names import parse_media_name
 from tests.support.trainings import TIMEOUT_S
 from tests.unit.metadata.tracking.test_best_checkpoint import command, save, where  # noqa: F401 - a fixture
 from tests.unit.metadata.tracking.test_requeue import job, local_store  # noqa: F401 - fixtures
@@ -54,6 +56,27 @@ if __name__ == "__main__":
             child.start()
             child.join()
         run.log({"acc": 1})
+"""
+
+DECORATED = """
+import multiprocessing, synod
+def batches():
+    try:
+        yield
+    finally:
+        pass
+def decorated(method):
+    def wrapper(self):
+        next(unfinished := batches())
+        method(self)
+    return wrapper
+class Child(multiprocessing.get_context("fork").Process):
+    @decorated
+    def run(self):
+        synod.start_run(self.name)
+        assert self.name == "returns"
+for name in ("raises", "returns"):
+    (child := Child(name=name)).start(), child.join()
 """
 
 POOLS = """
@@ -102,9 +125,41 @@ def states(job):
 
 @pytest.mark.heavy
 def test_a_failure_spares_only_the_runs_that_the_process_has_left_behind(job, tmp_path):
-    run_script(job, tmp_path, SWEEP)
+    done = run_script(job, tmp_path, SWEEP)
     failed = dict.fromkeys(("keyed", "silent", "overlapping", "tagged", "parent", "inner parent", "last"), "FAILED")
     assert states(job) == failed | dict.fromkeys(("earlier", "sibling", "finished"), "COMPLETE")
+    tagged = job.md.find("synod.run", "tags.`synod.later_failure` = 'ValueError: diverged'")
+    assert ({run.name for run in tagged}, done.stderr.count("parent=")) == ({"earlier", "sibling"}, 1)
+
+
+@pytest.mark.heavy
+def test_a_child_with_a_decorated_run_method_fails_only_if_it_raises(job, tmp_path):
+    done = run_script(job, tmp_path, DECORATED)
+    assert states(job) == {"raises": "FAILED", "returns": "COMPLETE"}, done.stderr
+
+
+def test_a_list_of_one_number_joins_the_histograms_of_its_name(job):
+    with job.start() as run:
+        for step, value in enumerate(([1], [1, 2], [3], np.array([4.0]), 5)):
+            run.log({"returns": value}, step=step)
+    assert [point.step for point in job.md.metric(job.run, "returns")] == [0, 2, 3, 4]
+    assert sorted(parse_media_name(name).step for name in job.md.files(job.run)) == [1, 2, 3]
+
+
+@pytest.mark.parametrize("connects_first", [True, False])
+def test_a_run_shares_a_file_store_with_the_application_and_outlives_its_client(tmp_path, connects_first):
+    start = functools.partial(synod.start_run, "shared", endpoints=f"file:{tmp_path}/./store")
+    run = None if connects_first else start()
+    with synod.connect(f"file:{tmp_path}/store") as store:
+        store.put("key", "value")
+        run = run or start()
+        start().finish()
+        assert len(synod.Metadata(store).find("synod.run")) == 2
+    with pytest.raises(synod.Closed):
+        store.get("key")
+    run.finish()
+    with Store(store.url, store.options) as unshared:
+        assert synod.Metadata(unshared).get(run.id).state == "COMPLETE"
 
 
 @pytest.mark.heavy

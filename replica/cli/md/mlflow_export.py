@@ -1,0 +1,63 @@
+"""`synod md export mlflow URL`."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from typing import Any, Final
+
+import click
+import msgspec
+
+from replica.cli.exit_status import FAILED, fail
+from replica.cli.md.common import check_source, open_metadata
+from replica.extras import MissingExtra, extra
+from replica.text.output import json_text, printable
+
+CLIENT_DEFAULTS: Final = {
+    "MLFLOW_DISABLE_TELEMETRY": "true",
+    "MLFLOW_SUPPRESS_PRINTING_URL_TO_STDOUT": "true",
+    # A retried request may create a run or a version twice. A repeated export looks at the server first.
+    "MLFLOW_HTTP_REQUEST_MAX_RETRIES": "0",
+}
+
+
+def export_to_server(url: str, *, at: int | None, artifacts: str | None, as_json: bool, **connection: Any) -> None:
+    """Copy a store to an MLflow server, and print the report. Exits with a failure if anything has failed."""
+    if not re.fullmatch(r"https?://[^/@\s]+(/[^@\s]*)?", url):  # it may hold a password, so no message repeats it
+        raise click.UsageError(
+            "expected the server's address, such as http://localhost:5000. Give credentials in "
+            "MLFLOW_TRACKING_USERNAME and MLFLOW_TRACKING_PASSWORD, or in MLFLOW_TRACKING_TOKEN"
+        )
+    for name, value in CLIENT_DEFAULTS.items():
+        os.environ.setdefault(name, value)
+    try:
+        with extra("mlflow"):
+            from replica.metadata.to_mlflow.job import ExportStopped, export_to_mlflow
+    except MissingExtra as error:
+        fail(str(error), FAILED)
+    with open_metadata(as_json=as_json, **connection) as metadata:
+        check_source(metadata, "exported")
+        try:
+            report = export_to_mlflow(metadata, url, at=at, artifacts=artifacts, progress=_show_progress)
+        except ExportStopped as error:
+            fail(printable(str(error)), FAILED)
+    if as_json:
+        click.echo(json_text(msgspec.to_builtins(report)))
+    else:
+        for label, counts in (("added", report.added), ("there already", report.there)):
+            click.echo(f"{label}: {', '.join(f'{count} {kind}' for kind, count in counts.items()) or 'nothing'}")
+        for label, lines in (("left out", report.left_out), ("failed", report.failed)):
+            for line in lines:
+                click.echo(f"{label}: {printable(line)}")
+    if report.failed:
+        fail("everything was copied except what is listed as failed. Remove the causes, and export again", FAILED)
+
+
+def _show_progress(stage: str, done: int, total: int) -> None:
+    """Update one line on a terminal. A log gets about ten lines for each stage."""
+    if total and sys.stderr.isatty():
+        click.echo(f"\r{stage}: {done} of {total}", nl=done == total, err=True)
+    elif done and (done == total or done % max(1, total // 10) == 0):
+        click.echo(f"{stage}: {done} of {total}", err=True)

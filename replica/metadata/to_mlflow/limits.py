@@ -1,0 +1,73 @@
+"""Fits names and values to MLflow's limits, and reports each change. No I/O."""
+
+from __future__ import annotations
+
+import hashlib
+import math
+import posixpath
+import re
+import sys
+from collections.abc import Callable, Collection, Mapping
+from typing import Final, TypeAlias
+
+import msgspec
+
+from replica.metadata.mlflow.validation import KEY_CHARACTERS_MAX
+from replica.metadata.model import DETAILS_PROPERTY, RESERVED
+from replica.metadata.objects.file_registry import MANIFEST
+
+Note: TypeAlias = Callable[[str], None]
+
+DIGEST_CHARACTERS_MAX: Final = 36
+PARAM_CHARACTERS_MAX: Final = 6000
+
+_NOT_IN_KEYS: Final = re.compile(r"[^/\w.\- :]")
+
+
+def fingerprint(*parts: object) -> str:
+    """Return a short hash of entities and plain values."""
+    return hashlib.sha256(msgspec.msgpack.encode(parts, order="deterministic")).hexdigest()[:32]
+
+
+def fit_keys(kind: str, names: Collection[str], note: Note) -> dict[str, str]:
+    """Return a distinct key for each name. ``recall@5`` becomes ``recall_5``, with a hash if that is taken."""
+    keys, taken = {}, set(names)
+    for name in sorted(names):
+        key = _NOT_IN_KEYS.sub("_", name)
+        if posixpath.normpath(key) != key or key == "." or key.startswith(("..", "/")):  # a key must be a plain path
+            key = re.sub(r"[/.]", "_", key)
+        if len(key) > KEY_CHARACTERS_MAX or (key != name and key in taken):
+            key = f"{key[: KEY_CHARACTERS_MAX - 9]}_{fingerprint(name)[:8]}"
+        if key != name:
+            note(f"MLflow does not allow the name of the {kind} {name!r}, which is {key!r} there")
+        keys[name] = key
+        taken.add(key)
+    return keys
+
+
+def fit_pairs(kind: str, pairs: Mapping[str, str], limit: int, note: Note) -> dict[str, str]:
+    """Return parameters or tags with valid keys, and with values of at most ``limit`` characters."""
+    for name, value in pairs.items():
+        if len(value) > limit:
+            note(f"the {kind} {name!r} is cut from {len(value)} to {limit} characters")
+    return {key: pairs[name][:limit] for name, key in fit_keys(kind, pairs, note).items()}
+
+
+def fit_digest(digest: str) -> str:
+    """Return a digest, or the first digits of one that is too long."""
+    return digest if len(digest) <= DIGEST_CHARACTERS_MAX else digest.rpartition(":")[2][:DIGEST_CHARACTERS_MAX]
+
+
+def point_key(step: int | None, time_ms: int, value: float) -> tuple[int, int, float | None]:
+    """Return what identifies a point in MLflow's database, which stores the largest float for an infinite one."""
+    stored = None if math.isnan(value) else max(-sys.float_info.max, min(value, sys.float_info.max))
+    return step or 0, time_ms, stored
+
+
+def property_tags(properties: Mapping[str, object]) -> dict[str, str]:
+    """Return tags for an object's properties, which MLflow does not have. Synod's bookkeeping is left out."""
+    return {
+        f"{RESERVED}properties.{name}": value if isinstance(value, str) else msgspec.json.encode(value).decode()
+        for name, value in properties.items()
+        if name not in {DETAILS_PROPERTY, MANIFEST} and not name.startswith((RESERVED, "mlflow."))
+    }

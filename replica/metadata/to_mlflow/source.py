@@ -1,0 +1,179 @@
+"""One revision of a store as MLflow's entities, read with blocking calls."""
+
+from __future__ import annotations
+
+import tempfile
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import NamedTuple, TypeAlias, TypeVar
+
+from replica.client import AsyncStore
+from replica.metadata.assets.models import is_registered
+from replica.metadata.attempts.records import read_attempts
+from replica.metadata.errors import NotFound
+from replica.metadata.lifecycle.experiments import read_experiments_of_all
+from replica.metadata.mlflow import MlflowStore
+from replica.metadata.mlflow.entities import Run
+from replica.metadata.mlflow.models.entities import LoggedModel, ModelVersion, RegisteredModel
+from replica.metadata.model import (
+    DATASET_REFERENCE_TYPE,
+    EXPERIMENT,
+    FILE_TYPE,
+    LOGGED_MODEL_TYPE,
+    MODEL_TYPE,
+    REGISTERED_MODEL_TYPE,
+    AnyObject,
+    Artifact,
+    Context,
+    Execution,
+    is_deleted,
+)
+from replica.metadata.storage.codec import decode_object
+from replica.metadata.storage.id_scan import distinct_ids
+from replica.metadata.storage.keys import EdgeCode
+from replica.metadata.sync import Metadata
+from replica.metadata.to_mlflow.limits import fingerprint
+from replica.metadata.tracking.artifacts.files import fetch_files
+from replica.metadata.tracking.artifacts.tree_downloads import TreeSelection, TreeSelector
+
+R = TypeVar("R")
+
+Files: TypeAlias = Artifact | TreeSelection
+
+
+class Inventory(NamedTuple):
+    """The objects to copy, and the number of all others by their description."""
+
+    experiments: list[Context]
+    runs: list[Execution]
+    logged_models: list[Artifact]
+    others: Counter[str]
+
+
+class SourceVersion(NamedTuple):
+    """A version with its metrics, MLflow's view of it, and the logged model that has the same files, if any."""
+
+    artifact: Artifact
+    entity: ModelVersion
+    logged_model: int | None
+
+
+def uid_of(obj: AnyObject) -> str:
+    """Return what identifies an object on the server. Stores share ids and keys recur, so it has the creation time."""
+    return f"{obj.external_id or obj.id}-{obj.create_time_ms}"
+
+
+def fingerprint_files(files: Files) -> str:
+    """Return a hash that changes when a file is added or replaced."""
+    logged, unrecorded = ([files], []) if isinstance(files, Artifact) else (files.logged, sorted(files.unrecorded))
+    return fingerprint([(each.name, each.digest or each.revision) for each in logged], unrecorded)
+
+
+class SourceStore:
+    """Reads what an export copies."""
+
+    def __init__(self, metadata: Metadata, at: int | None, artifacts: str | None) -> None:
+        self.metadata = metadata
+
+        async def open_store(store: AsyncStore) -> None:
+            inner = metadata._inner(store)
+            self._backend = inner.backend
+            root, self._options = await inner.backend.db.artifact_root.locate(artifacts, None)
+            self._mlflow = MlflowStore(inner, root)
+            self.revision = await (inner.at(at) if at else self._mlflow.reader.revision())
+            self._trees = TreeSelector(inner, self.revision, root, self._options)
+
+        metadata.store.call(open_store)
+
+    def _call(self, read: Callable[[], Awaitable[R]]) -> R:
+        return self.metadata.store.call(lambda _: read())
+
+    def inventory(self) -> Inventory:
+        """List the objects, except those that are copied with a run or a model."""
+        return self._call(self._read_inventory)
+
+    async def _read_inventory(self) -> Inventory:
+        db, found = self._backend.db, Inventory([], [], [], Counter())
+        for typedef in await self._backend.types.types(at=self.revision):
+            if typedef.name in {FILE_TYPE, DATASET_REFERENCE_TYPE, MODEL_TYPE, REGISTERED_MODEL_TYPE}:
+                continue
+            async for page in db.scan(*db.keys.objects_of(typedef.number), self.revision):
+                for obj in map(decode_object, page):
+                    if is_deleted(obj):
+                        found.others[f"{obj.type} in the trash"] += 1
+                    elif isinstance(obj, Execution):
+                        found.runs.append(obj)
+                    elif isinstance(obj, Context) and obj.type == EXPERIMENT:
+                        found.experiments.append(obj)
+                    elif isinstance(obj, Artifact) and obj.type == LOGGED_MODEL_TYPE:
+                        found.logged_models.append(obj)
+                    else:
+                        found.others[f"{obj.type}, for which MLflow has no equivalent"] += 1
+        async for _ in distinct_ids(db, db.keys.traces):
+            found.others["the traces of an experiment"] += 1
+        return found
+
+    def experiments_of(self, obj: AnyObject) -> list[Context]:
+        """Return an object's experiments, oldest first."""
+        return self._call(lambda: read_experiments_of_all(self._backend, [obj.id], self.revision))[obj.id]
+
+    def run(self, run: Execution) -> Run:
+        """Return a run as Synod's own MLflow API shows it."""
+        return self._call(lambda: self._mlflow.reader.read([run.id], self.revision))[run.id]
+
+    def count_attempts(self, run: Execution) -> int:
+        """Return the number of a run's recorded attempts."""
+        return len(self._call(lambda: read_attempts(self._backend, run.id, self.revision)))
+
+    def point_bytes(self, run: Execution) -> int:
+        """Return the stored size of a run's points, which a new point changes even if it is not the last one."""
+        return self._call(lambda: self._backend.point_space.size(run.id, self.revision))
+
+    def logged_model(self, model: Artifact) -> LoggedModel:
+        """Return a logged model with its parameters and points."""
+        return self._call(lambda: self._mlflow.logged_models.describe([model], self.revision))[0]
+
+    def models(self) -> list[RegisteredModel]:
+        """Return the registered models and prompts."""
+        assets = list(filter(is_registered, self.metadata.assets(at=self.revision)))
+
+        async def read() -> list[RegisteredModel]:
+            heads = await self._backend.models.heads(assets, self.revision)
+            return [await self._mlflow.registry.reader.describe_model(head, self.revision) for head in heads]
+
+        return self._call(read)
+
+    def versions(self, name: str) -> list[SourceVersion]:
+        """Return a model's versions, oldest first. A protected one has the files that were pinned."""
+        backend, revision = self._backend, self.revision
+        versions = self.metadata.model_versions(name, order_by="version", at=revision)
+
+        async def read() -> list[SourceVersion]:
+            entities = await self._mlflow.registry.reader.describe_versions(
+                [(name, each) for each in versions], revision
+            )
+            found = []
+            for version, entity in zip(await backend.db.pins.with_copies(versions, revision), entities, strict=True):
+                sources = await backend.reader.neighbours(version, EdgeCode.DEPENDENCIES, revision, Artifact)
+                same = (each.id for each in sources if each.uri.rstrip("/") == version.uri.rstrip("/"))
+                found.append(SourceVersion(version, entity, next(same, None)))
+            return found
+
+        return self._call(read)
+
+    def files_of(self, obj: Execution | Artifact) -> Files | None:
+        """Return the files of a run or a model, if it has any."""
+        if isinstance(obj, Artifact):
+            return self._call(lambda: self._trees.of_artifact(obj)) if obj.uri else None
+        with suppress(NotFound):
+            return self._call(lambda: self._trees.of_run(obj, "."))
+        return None
+
+    @contextmanager
+    def downloaded(self, files: Files) -> Iterator[str]:
+        """Yield a temporary directory with verified copies of files. Raises `ContentError`."""
+        with tempfile.TemporaryDirectory(prefix="synod-export-") as scratch:
+            fetch_files(files, Path(scratch), self._options)
+            yield scratch
