@@ -33,10 +33,19 @@ class Difference(msgspec.Struct, forbid_unknown_fields=True):
     reason: Annotated[str, msgspec.Meta(min_length=1)]
 
 
+class AddedCost(msgspec.Struct, forbid_unknown_fields=True):
+    """By how much the costs of `tests.last_release.costs` that match a pattern have grown on purpose."""
+
+    path: str
+    amount: int
+    reason: Annotated[str, msgspec.Meta(min_length=1)]
+
+
 class Changes(msgspec.Struct, forbid_unknown_fields=True):
     moved: dict[str, str] = {}
     left_out: list[LeftOut] = []
     differences: list[Difference] = []
+    added_costs: list[AddedCost] = []
 
 
 def read_changes(path):

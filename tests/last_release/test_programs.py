@@ -71,5 +71,9 @@ def test_an_unexplained_difference_and_an_unused_reason_are_noticed():
 def test_logging_takes_no_more_rounds_or_bytes_than_in_the_last_release(tmp_path):
     old, new = run_under_both(tmp_path, "costs")
     assert all(cost["rounds"] and cost["bytes"] for costs in new.values() for cost in costs.values())
-    grown = [f"{path}: {now} exceeds {limit}" for path, limit, now in differences(old, new) if now > limit]
+    added, grown = read_changes(CHANGES).added_costs, []
+    for path, before, now in differences(old, new):
+        limit = before + sum(each.amount for each in added if fnmatchcase(path, each.path))
+        if now > limit:
+            grown.append(f"{path}: {now} exceeds {limit}")
     assert not grown, "\n".join(grown)

@@ -86,7 +86,9 @@ class PlanExecutor:
                 if self._done:
                     raise PartlyDeleted(f"{self._done} objects were deleted, and then: {error.reason}") from error
                 raise
-            kept = (planner.kept | report.kept).items()  # the selector's reason says what to do
+            for identity, why in planner.kept.items():
+                report.kept.setdefault(identity, why)  # the selector's own reason says what to do
+            kept = report.kept.items()
             report.kept = {key: why for key, why in kept if key not in report.deleted and key not in report.purged}
             return
         text = f"the deletion conflicted with other writers {PLANS_MAX} times"

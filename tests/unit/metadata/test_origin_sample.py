@@ -1,12 +1,17 @@
 """The origins of objects and the logging times of models keep their effect, as layout 3 first stored them."""
 
 import contextlib
+import json
 import tarfile
+from pathlib import Path
+from types import SimpleNamespace
 
 import fsspec
 import pytest
 
 import synod
+from replica.metadata.lifecycle.trash import cause_of
+from replica.metadata.storage.codec import decode_object, encode
 from tests.formats.origins.__main__ import ARCHIVE, ARTIFACTS
 from tests.formats.outputs.__main__ import ARCHIVE as OUTPUTS
 from tests.formats.releases.__main__ import run_command
@@ -65,3 +70,12 @@ def test_the_sample_keeps_the_fields_of_outputs_the_stamps_and_the_causes_of_pur
     with synod.connect(url) as store:
         md = synod.Metadata(store)
         assert (md.resolve("net").version, md.aliases()) == ("4", {"net@prod": md.resolve("net@3").id})
+
+
+def test_the_origins_of_values_and_the_causes_of_deletions_read_as_first_stored():
+    records = json.loads((Path(__file__).parents[2] / "formats/metadata/origins-3.json").read_bytes())
+    items = [SimpleNamespace(value=encode(each), create_revision=1, mod_revision=1) for each in records]
+    old, new, taken, marked_again = map(decode_object, items)
+    assert (old.metrics, old.metric_origins) == (new.metrics, {})
+    assert (new.metric_origins, new.metric_datasets) == ({"val": "passed"}, {"val": "test (d)"})
+    assert (cause_of(taken), cause_of(marked_again)) == ("default", None)

@@ -90,3 +90,10 @@ def test_the_best_version_is_never_deleted(count):
         if loses_best(calls):
             lost.append(calls)
     assert lost == []
+
+
+def test_a_call_is_recorded_under_the_lock_that_a_save_takes(monkeypatch):
+    saved, held = Process().saved, []
+    monkeypatch.setattr(saved.calls, "add", lambda *_: held.append(saved._lock._is_owned()))
+    saved.match(0, False, {"val": 1.0})
+    assert held == [True]
