@@ -342,6 +342,7 @@ def _objects(found: Sequence[AnyObject], *, as_json: bool, more: str | None) -> 
 
 def _facts(found: AnyObject) -> Iterator[tuple[str, str]]:
     omitted = {"properties", "custom", "create_time_ms", "update_time_ms", "asset", "metrics", "is_best", "position"}
+    omitted |= {"metric_origins", "metric_datasets"}
     omitted.add("is_cut_off")  # only a list of versions derives it
     for name in found.__struct_fields__:
         value = getattr(found, name)
@@ -350,7 +351,8 @@ def _facts(found: AnyObject) -> Iterator[tuple[str, str]]:
     yield "create time", time_text(found.create_time_ms)
     yield "update time", time_text(found.update_time_ms)
     for name, value in getattr(found, "metrics", {}).items():
-        yield "metric", f"{name} = {value}"
+        is_inferred = getattr(found, "metric_origins", {}).get(name) == "inferred"
+        yield "metric", f"{name} = {value}{' (inferred)' if is_inferred else ''}"
     for kind in ("properties",) if getattr(found, "asset", 0) else ("properties", "custom"):
         for name, value in sorted(getattr(found, kind).items()):
             yield ("property" if kind == "properties" else "custom"), f"{name} = {json.dumps(value)}"

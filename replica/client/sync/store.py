@@ -59,6 +59,8 @@ class Store:
         self._opener = opener
         opener(url, options.port_options())  # validate the URL now
         self._runner = StoreRunner(url, options, opener)
+        self._before_close: Callable[[Store], None] | None = None
+        """Detaches a client of a ``file:`` store from a session that others share."""
 
     # ------------------------------------------------------------------------------------------------------ writing
 
@@ -334,6 +336,8 @@ class Store:
 
     def close(self) -> None:
         """Close the store as `AsyncStore.close` does, and stop the background thread."""
+        if self._before_close is not None:
+            self._before_close(self)
         self._runner.close()
 
     def begin_anew(self) -> None:

@@ -8,7 +8,7 @@ such runs, and recorded no `Cause`. They stay in the trash, as a user may have d
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, Literal, TypeAlias, TypeVar
+from typing import Final, Literal, TypeAlias, TypeVar, get_args
 
 from msgspec.structs import replace
 
@@ -41,16 +41,14 @@ CASCADE_RUNS: Final = 64
 """Runs that one transaction marks when their experiment is deleted or restored."""
 
 
-def cause_of(run: Execution) -> Cause | None:
+def cause_of(run: Execution | Context) -> Cause | None:
     """Return why a run is in the trash, if that is recorded."""
-    match run.custom.get(DELETION_CAUSE_PROPERTY):
-        # An earlier release leaves the cause behind when it restores a run, so a cause names the time of its mark.
-        case ["run" | "experiment" | "default" as cause, time_ms] if time_ms == run.custom.get(DELETED_PROPERTY):
-            return cause
-    return None
+    recorded, time_ms = run.custom.get(DELETION_CAUSE_PROPERTY), run.custom.get(DELETED_PROPERTY)
+    # An earlier release leaves the cause behind when it restores a run, so a cause names the time of its mark.
+    return next((cause for cause in get_args(Cause) if recorded == [cause, time_ms]), None)
 
 
-def with_cause(run: Execution, cause: Cause) -> Execution:
+def with_cause(run: T, cause: Cause) -> T:
     """Return a run that is in the trash, with the reason."""
     return replace(run, custom=run.custom | {DELETION_CAUSE_PROPERTY: [cause, run.custom[DELETED_PROPERTY]]})
 
@@ -69,7 +67,7 @@ async def write_mark(backend: Backend, txn: TransactionBuilder, obj: T, *, delet
     """Add a soft deletion, or its reversal, to a transaction that has read the object."""
     after = obj if is_deleted(obj) == deleted else with_mark(obj, deleted=deleted)
     # A run that is deleted again keeps its time. It gets the new cause only if `gc` might spare it otherwise.
-    if deleted and isinstance(after, Execution) and cause_of(after) in {None, "default"}:
+    if deleted and after.kind == "execution" and cause_of(after) in {None, "default"}:
         after = with_cause(after, cause)
     if after is not obj:
         await backend.writer.replace(txn, obj, after)

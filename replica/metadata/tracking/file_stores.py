@@ -14,15 +14,6 @@ from replica.client.sync.late_lock import LateBoundLock
 from replica.client.sync.runner import StoreRunner
 
 
-class FileStore(Store):
-    """A client of a ``file:`` store. Clients that share a session keep it open until the last one is closed."""
-
-    def close(self) -> None:
-        """Close this client, and the store unless a run or another call still uses it."""
-        FILE_STORES.detach(self)
-        super().close()
-
-
 class _Use(NamedTuple):
     directory: str
     is_borrowed: bool
@@ -30,7 +21,7 @@ class _Use(NamedTuple):
 
 
 class FileStores:
-    """The open clients of ``file:`` stores. Thread-safe."""
+    """The open clients of ``file:`` stores. A shared session ends with the last of its clients. Thread-safe."""
 
     def __init__(self) -> None:
         self._reset()
@@ -42,21 +33,21 @@ class FileStores:
 
     def borrow(self, url: str, options: Options) -> Store:
         """Return a client for a top-level function. It shares the session of any other client of that directory."""
-        store, directory = FileStore(url, options), _directory_of(url, options)
+        store, directory = Store(url, options), _directory_of(url, options)
         with self._lock.current():
             self._attach(store, _Use(directory, is_borrowed=True), self._clients_of(directory))
         return store
 
     def connect(self, url: str, options: Options, *, has_own_options: bool) -> Store:
         """Return a client for the application. It shares no session with another such client, or with other options."""
-        store, directory = FileStore(url, options), _directory_of(url, options)
+        store, directory = Store(url, options), _directory_of(url, options)
         with self._lock.current():
             others = self._clients_of(directory)
             may_share = not has_own_options and all(self._uses[each].is_borrowed for each in others)
             self._attach(store, _Use(directory, is_borrowed=False), others if may_share else [])
         return store
 
-    def detach(self, store: Store) -> None:
+    def _detach(self, store: Store) -> None:
         """Forget a client. If others share its session, it gets an unused one to close instead."""
         with self._lock.current():
             self._uses.pop(store, None)
@@ -70,6 +61,7 @@ class FileStores:
         if others:  # a client connects on first use, so only one that has been used holds the directory's lock
             store._runner = max(others, key=lambda each: each._runner.thread is not None)._runner
         self._uses[store] = use
+        store._before_close = self._detach
 
 
 def _directory_of(url: str, options: Options) -> str:
