@@ -13,6 +13,7 @@ import pytest
 
 import synod
 from bench.micro.micro_metadata.mlflow_server import mlflow_server
+from replica.metadata.tracking.local import LocalPort
 from tests.support.mlflow import console_process, mlflow_python, run_script
 
 pytestmark = [pytest.mark.timeout(1800), pytest.mark.skipif(not find_spec("mlflow"), reason="needs the extra mlflow")]
@@ -76,6 +77,8 @@ def servers(tmp_path, monkeypatch):
         ):
             run_script(python, FILL, console.url, cwd=tmp_path)
             yield SimpleNamespace(md=md, synod=console.url, mlflow=server.url)
+    with LocalPort(url, store.options.port_options()).stopped():  # before its directory is removed
+        pass
 
 
 def train(md):
