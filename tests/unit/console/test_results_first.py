@@ -102,7 +102,7 @@ async def test_a_model_shows_the_aliases_of_other_pages_and_marks_inferred_value
             await log_model(run, b"", step=step)
     for query in ("", "?order=-metrics.acc"):
         page = (await console.get(f"/models/net{query}")).text
-        assert ("<b>@production</b>" in page, page.count("~</abbr>")) == (True, 1)
+        assert ("<b>@production</b>" in page, page.count("<td data-inferred")) == (True, 1)
 
 
 async def test_an_order_that_mixes_data_sets_names_them(console, caplog):
