@@ -265,8 +265,8 @@ def versions(*, name: str | None, order_by: str | None, at: int | None, as_json:
 
 def _print_versions(found: list[Artifact], order_by: str | None) -> None:
     """Print versions, with the steps and as many of the first metrics as fit in `TABLE_COLUMNS_MAX`."""
-    from replica.metadata.attempts.version_metrics import ordered_metric
     from replica.metadata.metrics.ranking import METRICS_SHOWN, rank_metrics
+    from replica.metadata.scores.version_metrics import ordered_metric
 
     headings, rows = ["VERSION", "STATE", "ID", "TIME", "URI", "DIGEST"], [[*_version(each)] for each in found]
     sorted_by = ordered_metric(order_by or "version")
@@ -278,13 +278,24 @@ def _print_versions(found: list[Artifact], order_by: str | None) -> None:
         for row, each in zip(rows, found, strict=True):
             row.append("-" if each.step is None else str(each.step))
     while True:
-        cells = [[f"{each.metrics[name]:.6g}" if name in each.metrics else "-" for name in names] for each in found]
+        cells = [[_score(each, name) for name in names] for each in found]
         whole = [[*headings, *map(short, names)], *(row + own for row, own in zip(rows, cells, strict=True))]
         lines = table(whole)
         if len(names) < 2 or max(map(len, lines)) <= TABLE_COLUMNS_MAX:
             break
         names.remove(next(name for name in reversed(names) if name != sorted_by))
     click.echo("\n".join(lines))
+    if any(each.metric_origins.get(name) == "inferred" for each in found for name in names):
+        click.echo("~ inferred: neither passed for the version nor logged at its step", err=True)
+
+
+def _score(version: Artifact, name: str) -> str:
+    """Format a version's value, with a mark if it is inferred, and with its data set."""
+    if name not in version.metrics:
+        return "-"
+    mark = "~" if version.metric_origins.get(name) == "inferred" else ""
+    dataset = f" on {short(version.metric_datasets[name])}" if name in version.metric_datasets else ""
+    return f"{mark}{version.metrics[name]:.6g}{dataset}"
 
 
 @md.command(epilog=EXIT_STATUS_HELP)
@@ -331,6 +342,7 @@ def _objects(found: Sequence[AnyObject], *, as_json: bool, more: str | None) -> 
 
 def _facts(found: AnyObject) -> Iterator[tuple[str, str]]:
     omitted = {"properties", "custom", "create_time_ms", "update_time_ms", "asset", "metrics", "is_best", "position"}
+    omitted |= {"metric_origins", "metric_datasets"}
     omitted.add("is_cut_off")  # only a list of versions derives it
     for name in found.__struct_fields__:
         value = getattr(found, name)
@@ -339,7 +351,8 @@ def _facts(found: AnyObject) -> Iterator[tuple[str, str]]:
     yield "create time", time_text(found.create_time_ms)
     yield "update time", time_text(found.update_time_ms)
     for name, value in getattr(found, "metrics", {}).items():
-        yield "metric", f"{name} = {value}"
+        is_inferred = getattr(found, "metric_origins", {}).get(name) == "inferred"
+        yield "metric", f"{name} = {value}{' (inferred)' if is_inferred else ''}"
     for kind in ("properties",) if getattr(found, "asset", 0) else ("properties", "custom"):
         for name, value in sorted(getattr(found, kind).items()):
             yield ("property" if kind == "properties" else "custom"), f"{name} = {json.dumps(value)}"

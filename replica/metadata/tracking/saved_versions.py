@@ -12,13 +12,13 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from replica.metadata.attempts.cut_off import NEXT_STEP_PROPERTY, may_count_batches
-from replica.metadata.attempts.intervals import INTERVALS_PROPERTY
-from replica.metadata.attempts.later_values import LaterValues, note_next_step
 from replica.metadata.model import KEEP_BEST_PROPERTY
-from replica.metadata.tracking.call_order import CallOrder
-from replica.metadata.tracking.keep_best_check import KeepBestCheck
+from replica.metadata.scores.call_order import CallOrder
+from replica.metadata.scores.intervals import INTERVALS_PROPERTY
+from replica.metadata.scores.keep_best_check import KeepBestCheck
+from replica.metadata.scores.later_values import LaterValues, note_next_step
+from replica.metadata.scores.version_series import STEPS_MAX, SavedVersion, VersionSeries
 from replica.metadata.tracking.spooling.records import Checkpoint
-from replica.metadata.tracking.version_series import STEPS_MAX, SavedVersion, VersionSeries
 
 
 class FinalMetrics(dict[str, Any]):
@@ -96,12 +96,12 @@ class SavedVersions:
         self, step: int, relative: bool, values: Mapping[str, float]
     ) -> tuple[dict[str, list[str]] | None, LaterValues | None]:
         """Note a call of ``log``, and return its `Points.versions` and `Points.notes`, which usually are None."""
-        next_step = self.calls.next_step
-        call = self.calls.add(step, relative, values)
-        if not self._models:
-            return None, None
-        matched = {}
-        with self._lock:
+        with self._lock:  # a save in another thread must find the call either matched or not yet recorded
+            next_step = self.calls.next_step
+            call = self.calls.add(step, relative, values)
+            if not self._models:
+                return None, None
+            matched = {}
             notes, self._notes = self._notes, {}
             for series, check in self._models.values():
                 matches = series.match(call, values, (self._saves, call.moves), notes)
@@ -150,9 +150,10 @@ class SavedVersions:
         self._log_warnings()
 
     def later_values(self, model: str) -> LaterValues:
-        """Return the values and the readings that a model's versions have by now."""
+        """Return the values and the readings that a model's versions have received since their saves."""
         later = LaterValues()
         with self._lock:
             for version in self._models[model][0] if model in self._models else ():
-                later |= {version.external_id: version.metrics} | version.notes
+                received = {name: value for name, value in version.metrics.items() if version.facts_of(name).own}
+                later |= {version.external_id: received} | version.notes
             return {subject: dict(values) for subject, values in later.items()}

@@ -15,14 +15,15 @@ import msgspec
 from replica.metadata.assets.aliases import decode_change, decode_stamp
 from replica.metadata.assets.ordering import AliasChange, Stamp
 from replica.metadata.assets.references import LATEST
-from replica.metadata.attempts.later_values import move_notes
 from replica.metadata.attempts.records import StoredAttempt
-from replica.metadata.attempts.version_metrics import VersionMetrics
 from replica.metadata.backend import Backend
 from replica.metadata.errors import WrongState
 from replica.metadata.lifecycle.legacy import guess_alias_change
 from replica.metadata.lifecycle.records import Header
 from replica.metadata.model import MODEL_TYPE, PUBLISHED, Artifact, OutputPosition, now_ms
+from replica.metadata.scores.later_values import move_notes
+from replica.metadata.scores.origins import best_measured
+from replica.metadata.scores.version_metrics import VersionMetrics
 from replica.metadata.space.checkpoints import best_candidates
 from replica.metadata.storage.keys import EdgeCode
 from replica.metadata.storage.pin_records import PointerName
@@ -156,7 +157,13 @@ class OutputRegistrar:
         step = checkpoint.step
         if step is not None and checkpoint.relative:
             step = None if attempt is None or attempt.first_step is None else attempt.first_step + step
-        return {"position": position, "step": step, "metrics": checkpoint.metrics, "is_best": checkpoint.is_best}
+        return {
+            "position": position,
+            "step": step,
+            "metrics": checkpoint.metrics,
+            "metric_origins": checkpoint.origins,
+            "is_best": checkpoint.is_best,
+        }
 
     def note_committed(self, record: LoggedFile) -> None:
         """Note that the last `write` has taken effect. Only a replay defers its reports to `flush`."""
@@ -205,8 +212,13 @@ async def _is_best(
     metrics.insert(earlier, checkpoint.metrics)
     properties = [version.custom for version in versions]
     properties.insert(earlier, record.properties)
+    origins = [version.metric_origins for version in versions]
+    origins.insert(earlier, checkpoint.origins)
     waiting = [False] * len(metrics)
-    return any(earlier in best_candidates(metrics, properties, waiting, *each) for each in checkpoint.keep_best.items())
+    return any(
+        earlier in best_candidates(metrics, properties, waiting, *each) + best_measured(metrics, origins, *each)
+        for each in checkpoint.keep_best.items()
+    )
 
 
 async def _read_later_changes(

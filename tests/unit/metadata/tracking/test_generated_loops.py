@@ -4,9 +4,9 @@ import random
 
 import pytest
 
-from replica.metadata.attempts.intervals import INTERVALS_PROPERTY
-from replica.metadata.attempts.readings import READINGS_PROPERTY, choose_metrics, readings_of
-from replica.metadata.attempts.stray_values import is_borrowed
+from replica.metadata.scores.intervals import INTERVALS_PROPERTY
+from replica.metadata.scores.readings import READINGS_PROPERTY, choose_metrics, readings_of
+from replica.metadata.scores.stray_values import is_borrowed
 from replica.metadata.space.checkpoints import best_candidates
 from replica.metadata.tracking.saved_versions import SavedVersions
 from replica.metadata.tracking.spooling.records import Checkpoint, LoggedFile, model_with_later_values
@@ -90,3 +90,10 @@ def test_the_best_version_is_never_deleted(count):
         if loses_best(calls):
             lost.append(calls)
     assert lost == []
+
+
+def test_a_call_is_recorded_under_the_lock_that_a_save_takes(monkeypatch):
+    saved, held = Process().saved, []
+    monkeypatch.setattr(saved.calls, "add", lambda *_: held.append(saved._lock._is_owned()))
+    saved.match(0, False, {"val": 1.0})
+    assert held == [True]
