@@ -48,8 +48,9 @@ def profile(
     with content_errors(as_json=as_json), open_metadata(connection, as_json=as_json) as metadata:
         from replica.datasets import exploration
 
-        found = exploration.profile(open_version(metadata, version, split), label=label, examples=limit)
-        _report(metadata, found, _profile_lines(found), record=record, as_json=as_json)
+        data = open_version(metadata, version, split)
+        found = exploration.profile(data, label=label, examples=limit)
+        _report(metadata, found, _profile_lines(found, data.warnings), record=record, as_json=as_json)
 
 
 @click.command()
@@ -105,13 +106,18 @@ def _table(*rows: Sequence[object]) -> list[str]:
     ]
 
 
-def _profile_lines(found: Profile) -> Iterator[str]:
+def _profile_lines(found: Profile, warnings: tuple[str, ...]) -> Iterator[str]:
+    from replica.datasets.content.tables.type_advice import stays_text
+
     name = f"{found.version}, split {found.split}" if found.split else found.version
     yield printable(f"{name}: {found.count:,} {found.unit}, of which {found.duplicates:,} repeat another's content")
     yield from _named(found.duplicate_samples, found.duplicates)
     columns = [(each.name, each.type, each.missing, each.distinct, _summary(each)) for each in found.columns]
     yield from _table(("COLUMN", "TYPE", "MISSING", "DISTINCT", "VALUES"), *columns)
     for column in found.columns:
+        if warning := next((each for each in warnings if stays_text(column.name) in each), None):
+            yield printable(warning)  # once the column is converted, its placeholders are null too
+            continue
         for text, count in column.placeholders.items():
             advice = f"to read that as null from CSV or Excel, publish with --missing {shlex.quote(text)}"
             yield printable(f"{column.name} has the text {text} in {count:,} {found.unit}: {advice}")

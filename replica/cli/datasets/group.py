@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -15,7 +16,14 @@ from replica.cli.datasets.progress import progress_reporter
 from replica.cli.datasets.read_options import read_flags
 from replica.cli.datasets.repair import other_version_option, repair
 from replica.cli.datasets.reporting import short_cell, table_errors
-from replica.cli.datasets.stores import open_metadata, open_version, protect_inputs, record_option, recording
+from replica.cli.datasets.stores import (
+    open_metadata,
+    open_version,
+    protect_inputs,
+    protect_labels,
+    record_option,
+    recording,
+)
 from replica.cli.datasets.versions import publish, read
 from replica.cli.md.common import store_options
 from replica.cli.summaries import SummaryGroup
@@ -27,6 +35,9 @@ if TYPE_CHECKING:
     from replica.datasets.detection.table import Table
 
 KINDS: Final = ("typos", "swaps", "formats", "missing")
+
+VIOLATED: Final = 7
+"""The exit status of ``check --fail-on-violation``. The lower ones report errors (`exit_status`)."""
 
 _file = click.Path(exists=True, dir_okay=False, path_type=Path)
 _output = OutputPath()
@@ -72,6 +83,7 @@ _split = click.option("--split", metavar="NAME", help="The split of NAME@VERSION
 @other_version_option
 @click.option("--reformat", is_flag=True, help="Also take right values that look like a spreadsheet's reformatting.")
 @_constraints
+@click.option("--fail-on-violation", is_flag=True, help=f"Exit with status {VIOLATED} if a constraint is violated.")
 @_split
 @click.option("--html", type=_output, help="Write a page with the worst cells marked in their rows.")
 @click.option("--findings", "findings_path", type=_output, help="Write all cells that are probably wrong, as CSV.")
@@ -99,6 +111,7 @@ def check(
     other_version: bool,
     reformat: bool,
     constraints: tuple[Path, ...],
+    fail_on_violation: bool,
     split: str | None,
     record: bool,
     html: Path | None,
@@ -120,11 +133,12 @@ def check(
 
     A constraint is a line such as "ZipCode -> City": rows with the same zip code have the same city.
     """
+    if fail_on_violation and not constraints:
+        raise click.UsageError("--fail-on-violation needs --constraints FILE")
     with table_errors(as_json=as_json), progress_reporter(progress, quiet=as_json) as report:
         from replica.cli.datasets import label_files
         from replica.datasets.content.storage.sources import file_name
         from replica.datasets.detection.detector import detect
-        from replica.datasets.detection.lineage import annotation_properties
         from replica.datasets.detection.readers import read_table
         from replica.datasets.detection.report import render_report
 
@@ -142,43 +156,63 @@ def check(
         else:
             checked = label_files.Source(source.name, source.key)
         if html:
+            protect_labels(html)
             html.write_text(render_report(found, checked.name), encoding="utf-8")
         if findings_path:
             label_files.write_findings(findings_path, found, checked)
         if questions_path:
             label_files.write_questions(questions_path, found, known, checked)
         if rows_path:
-            label_files.write_rows(rows_path, found, known, checked)
+            label_files.write_rows(rows_path, found, known, checked, reformat=reformat or None)
     if record and (dataset or not isinstance(source, str)):
         with table_errors(as_json=as_json):
             _publish(found, dataset or source, split, findings_path, connection, as_json=as_json)
     if as_json:
-        output = annotation_properties(found, limit)
-        output["cells"] = [
-            {
-                "row": each.row + 1,
-                "column": each.column,
-                "value": each.value,
-                "probability": each.probability,
-                "suggestion": each.suggestion,
-            }
-            for each in found.worst(limit)
-        ]
-        output["dependencies"] = [each.text(read.names) for each in found.dependencies]
-        output["violations"] = [
-            {
-                "constraint": each.constraint,
-                "count": len(each.rows),
-                "rows": [row + 1 for row in each.rows],
-                "complete": each.complete,
-            }
-            for each in found.violations
-        ]
-        del output["details"]
-        click.echo(json_text(output))
-        return
+        _print_json(found, limit)
+    else:
+        _print_findings(found, limit, has_labels=bool(known))
+        if not labels:
+            click.echo(
+                "Nothing was labelled: --questions FILE asks for what helps most, --labels FILE takes the answers."
+            )
+    # A constraint that held on a sample is listed too, without rows.
+    if fail_on_violation and any(each.rows for each in found.violations):
+        sys.exit(VIOLATED)
+
+
+def _print_json(found: Findings, limit: int) -> None:
+    from replica.datasets.detection.lineage import annotation_properties
+
+    output = annotation_properties(found, limit)
+    output["cells"] = [
+        {
+            "row": each.row + 1,
+            "column": each.column,
+            "value": each.value,
+            "probability": each.probability,
+            "suggestion": each.suggestion,
+        }
+        for each in found.worst(limit)
+    ]
+    output["dependencies"] = [each.text(found.table.names) for each in found.dependencies]
+    output["violations"] = [
+        {
+            "constraint": each.constraint,
+            "count": len(each.rows),
+            "rows": [row + 1 for row in each.rows],
+            "complete": each.complete,
+        }
+        for each in found.violations
+    ]
+    del output["details"]
+    click.echo(json_text(output))
+
+
+def _print_findings(found: Findings, limit: int, *, has_labels: bool) -> None:
     wrong = int(found.wrong.sum())
-    verdict, measure, heading = ("probably wrong", "probability", "WRONG") if known else ("suspect", "score", "SCORE")
+    verdict, measure, heading = (
+        ("probably wrong", "probability", "WRONG") if has_labels else ("suspect", "score", "SCORE")
+    )
     click.echo(f"{wrong} of {found.wrong.size} cells are {verdict} ({measure} {found.threshold:.2f} or more)")
     if shown := found.worst(limit):
         from replica.cli.status import table as aligned
@@ -197,9 +231,9 @@ def check(
     for violation in found.violations:
         click.echo(f"Constraint {printable(violation.constraint)} is violated by {violation.summary()}")
     for dependency in found.dependencies:
-        click.echo(f"Dependency: {printable(dependency.text(read.names))} ({dependency.exceptions:.0%} exceptions)")
-    if not labels:
-        click.echo("Nothing was labelled: --questions FILE asks for what helps most, --labels FILE takes the answers.")
+        click.echo(
+            f"Dependency: {printable(dependency.text(found.table.names))} ({dependency.exceptions:.0%} exceptions)"
+        )
 
 
 @data.command()

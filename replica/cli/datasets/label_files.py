@@ -5,6 +5,7 @@ from __future__ import annotations
 import csv
 import functools
 import io
+import os
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -13,11 +14,13 @@ from typing import NamedTuple
 import click
 import msgspec
 
+from replica.cli.datasets.backups import FINDINGS, QUESTIONS, back_up_edits
 from replica.datasets.detection import Findings, Labels, Table, TableError, read_labels
 from replica.datasets.detection.labels import EMPTY
 from replica.datasets.detection.omissions import Omissions
 from replica.datasets.detection.origin import Origin, origin_path
 from replica.datasets.detection.spreadsheets import ColumnFormats, is_rewrite
+from replica.files.atomic_files import AtomicFile
 from replica.files.textfiles import TextFileError
 from replica.text.output import printable
 from replica.text.plurals import counted
@@ -67,7 +70,7 @@ def write_findings(path: Path, found: Findings, source: Source) -> None:
         (str(each.row + 1), each.column, each.value, f"{each.probability:.4f}", _spell(each.suggestion))
         for each in cells
     ]
-    _write(path, ("row", "column", "value", "probability", "suggestion"), rows)
+    _write(path, FINDINGS, rows)
     suggestions = {(each.row, each.column): each.suggestion for each in cells if each.suggestion is not None}
     _write_origin(path, found, rows, suggestions, source)
 
@@ -75,20 +78,20 @@ def write_findings(path: Path, found: Findings, source: Source) -> None:
 def write_questions(path: Path, found: Findings, known: Labels, source: Source) -> None:
     """Write the cells to label next, followed by the labels so far."""
     table = found.table
-    kept = (_answers_in(path, table, known) + known).cells()
+    kept = (_answers_in(path, table, known, reformat=True) + known).cells()
     answered = {(row, table.names[column]) for row, column, _, _ in kept}
     rows = [(str(q.row + 1), q.column, q.value, "", "") for q in found.questions() if (q.row, q.column) not in answered]
     for row, column, wrong, right in kept:
         answer = ("yes", _spell(right)) if wrong else ("no", "")
         rows.append((str(row + 1), table.names[column], table.value(row, column), *answer))
-    _write(path, ("row", "column", "value", "wrong", "right"), rows)
+    _write(path, QUESTIONS, rows)
     _write_origin(path, found, rows, _corrections(table, kept), source)
 
 
-def write_rows(path: Path, found: Findings, known: Labels, source: Source) -> None:
+def write_rows(path: Path, found: Findings, known: Labels, source: Source, *, reformat: bool | None = None) -> None:
     """Write the rows to label next, followed by the rows that have been labelled, with their corrections."""
     table, columns = found.table, range(len(found.table.names))
-    kept = (_answers_in(path, table, known) + known).cells()
+    kept = (_answers_in(path, table, known, reformat=reformat) + known).cells()
     values = {(row, column): right if wrong else table.value(row, column) for row, column, wrong, right in kept}
     decided = Counter(row for (row, _), value in values.items() if value is not None)
     whole = [row for row, count in decided.items() if count == len(columns)]
@@ -114,13 +117,13 @@ def _corrections(table: Table, labels: Sequence[tuple[int, int, bool, str | None
     }
 
 
-def _answers_in(path: Path, table: Table, known: Labels) -> Labels:
+def _answers_in(path: Path, table: Table, known: Labels, *, reformat: bool | None) -> Labels:
     """Return the labels that were entered into a file that is about to be replaced."""
     nothing = Labels.of(table, None)
     if not path.is_file():
         return nothing
     try:
-        labels = read_labels(path, table, other_version=True, reformat=True, warn=warn)
+        labels = read_labels(path, table, other_version=True, reformat=reformat, warn=warn)
     except (TableError, TextFileError, OSError) as error:
         _note(f"the earlier lines of {path} are not kept as labels ({error})")
         return nothing
@@ -149,10 +152,14 @@ def _has_rows(table: Table, labels: Labels) -> bool:
 
 def _write(path: Path, header: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
     """Write CSV that is safe for spreadsheets: with a byte-order mark, and with no cell that is a formula."""
-    with io.StringIO(newline="") as text:
-        writer = csv.writer(text)
-        writer.writerows(map(escape_formulas, row) for row in (header, *rows))
-        path.write_text(text.getvalue(), encoding="utf-8-sig", newline="")
+    lines = [list(map(escape_formulas, row)) for row in (header, *rows)]
+    back_up_edits(path, lines)
+    text = io.StringIO(newline="")
+    csv.writer(text).writerows(lines)
+    # A full disk must not cost the answers that are being carried over.
+    is_replaceable = path.is_file() and all(os.access(each, os.W_OK) for each in (path, path.parent))
+    with AtomicFile(path, durable=False) if is_replaceable and not path.is_symlink() else path.open("wb") as file:
+        file.write(text.getvalue().encode("utf-8-sig"))
 
 
 def _write_origin(

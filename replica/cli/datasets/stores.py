@@ -71,6 +71,14 @@ def protect_inputs(outputs: Iterable[Path | None], inputs: Iterable[str | Path |
                     raise click.UsageError(f"{path} is read, and would be overwritten: write to another file")
 
 
+def protect_labels(output: Path) -> None:
+    """Back up a label file, which its companion identifies, before another kind of output replaces it."""
+    if Path(f"{output.resolve()}.origin.json").is_file():  # not `origin_path`, which needs the extra "detection"
+        from replica.cli.datasets.backups import back_up_edits
+
+        back_up_edits(output)
+
+
 def _local_files(source: str | Path | Data) -> Iterator[str | Path]:
     from replica.datasets.content.storage.sources import local_path
 

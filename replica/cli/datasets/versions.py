@@ -13,7 +13,7 @@ import click
 
 from replica.cli.arguments import OutputPath
 from replica.cli.datasets.read_options import printing_warnings, read_flags
-from replica.cli.datasets.stores import open_metadata, open_version, protect_inputs
+from replica.cli.datasets.stores import open_metadata, open_version, protect_inputs, protect_labels
 from replica.cli.exit_status import FAILED
 from replica.cli.md.common import store_options
 from replica.extras import extra
@@ -137,6 +137,7 @@ def read(
 
             table = periods_as_text(table)
         if output is not None:
+            protect_labels(output)
             _write(table, output)
     if output is not None:
         click.echo(f"wrote {counted(len(table), 'row')} to {printable(str(output))}", err=as_json)

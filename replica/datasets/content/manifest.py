@@ -25,9 +25,10 @@ from replica.datasets.content.options import ReadOptions
 MANIFEST: Final = "synod.content"
 """The property of a version that holds its manifest."""
 
-LAYOUT: Final = 4
+LAYOUT: Final = 5
 """The manifest's format version. A reader rejects later ones."""
 
+MEDIA_LAYOUT: Final = 4
 LABELLED_LAYOUT: Final = 3
 UNLABELLED_LAYOUT: Final = 2
 """The format version of a manifest without labels, so that earlier releases can read it."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import re
 from collections.abc import Callable, Mapping
 from typing import Any, Final, Literal
 
@@ -22,6 +23,10 @@ TYPE_NAMES: Final = {
     **dict.fromkeys(("timestamp", "datetime", "timestamp[us]"), "timestamp"),
 }
 
+_PARSED_TYPES: Final = ("number", "number_comma", "timestamptz")
+_TIME_FORMAT: Final = re.compile(r"(?=.*%[Yy])(?!.*(%.).*\1)(?:[^%]|%[YymdbBHIMSp])+")
+"""A format of ``strptime`` with a year, in which no directive is repeated."""
+
 
 class ReadOptions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):
     """Options for reading a table. An option that is None is detected."""
@@ -40,7 +45,8 @@ class ReadOptions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True,
     decimal: Literal[".", ","] | None = None
     thousands: Literal[".", ",", " ", "'"] | None = None
     types: dict[str, str] = {}
-    """By column: string, int64, double, bool, date or timestamp."""
+    """By column: string, int64, double, bool, date, timestamp, timestamptz, number, number_comma, or a format of
+    dates such as ``%d.%m.%Y``."""
     empty_rows: Literal["keep", "drop"] | None = None
     """How to treat rows with only separators. By default they are kept, except at the end of a file."""
     sheet: str | None = None
@@ -77,8 +83,18 @@ def read_options(given: ReadOptions | Mapping[str, Any] | None) -> ReadOptions:
     return options
 
 
+def is_parsed_type(kind: str) -> bool:
+    """Return True for a declared type that `connectors.parsed_types` reads."""
+    return kind in _PARSED_TYPES or bool(_TIME_FORMAT.fullmatch(kind))
+
+
 def _type_name(column: str, kind: Any) -> str:
+    if isinstance(kind, str) and is_parsed_type(kind):
+        return kind
     name = TYPE_NAMES.get(str(getattr(kind, "__name__", kind)).lower())
     if name is None:
-        raise ContentError(f"{kind!r}, the type of {column!r}, is none of string, int64, double, bool, date, timestamp")
+        raise ContentError(
+            f"{kind!r}, the type of {column!r}, is none of string, int64, double, bool, date, timestamp, "
+            f"{', '.join(_PARSED_TYPES)}, or a format of dates such as %d.%m.%Y"
+        )
     return name

@@ -28,6 +28,7 @@ from replica.datasets.detection.omissions import Omissions
 from replica.datasets.detection.origin import Origin, RowLocator
 from replica.datasets.detection.row_index import RowIndex
 from replica.datasets.detection.spreadsheets import (
+    PANDAS_NULLS,
     REWRITTEN,
     ColumnFormats,
     SpreadsheetEvidence,
@@ -52,6 +53,18 @@ CONTRADICTED: Final = "right values beside the answer 'no' are not applied: {}"
 RESTORED: Final = (
     "suggestions that a spreadsheet seems to have rewritten are taken as the check wrote them: {}. If you have edited "
     "one yourself, put its line in a file of another name, and pass reformat=True (--reformat)"
+)
+RESPELT: Final = (
+    "cells that pandas or a spreadsheet seems to have respelt or emptied are no corrections, and are not applied: {}. "
+    "If they are meant, pass reformat=True (--reformat)"
+)
+EMPTIED: Final = (
+    "emptied placeholders count as corrections: {}. If pandas has emptied them, restore them, and read the file with "
+    "dtype=str and keep_default_na=False"
+)
+SUSPECT: Final = (
+    "corrections that may have a program's spelling are taken as they are: {}. If pandas or a spreadsheet has changed "
+    "them, restore them, and open the file as text"
 )
 REPEATED: Final = "corrections that a later line replaces are not applied: {}"
 
@@ -155,6 +168,8 @@ class LabelReader:
             if right is not None and self._looks_rewritten(cell, line, right, is_suggestion=False):
                 self._omissions.add(REWRITTEN, cell.number, cell.column, right)
                 right = None
+            if right is not None:
+                self._report_spelling(cell, right, is_explicit=True)
             yield *place, is_wrong, right
 
     def _identify_cells(self, lines: Sequence[Mapping[str, str]]) -> list[_Cell]:
@@ -262,7 +277,8 @@ class LabelReader:
             for k, cell in cells.items()
             if is_rewrite(cell.value, shown[k]) and self._formats(cell.column).is_reformatting(cell.value, shown[k])
         ]
-        self._evidence = SpreadsheetEvidence(rewrites, is_workbook=self._is_workbook)
+        has_placeholders = any(cell in PANDAS_NULLS for row in rows for cell in row)
+        self._evidence = SpreadsheetEvidence(rewrites, is_workbook=self._is_workbook, has_placeholders=has_placeholders)
         for cells, shown in parsed:
             yield from self._read_row(cells, shown)
 
@@ -272,7 +288,7 @@ class LabelReader:
             if shown[k] in spellings(cell.value):
                 rights[k] = cell.value
             else:
-                rights[k] = self._unedited_proposal(cell, shown[k]) or unescaped(shown[k])
+                rights[k] = self._unedited_proposal(cell, shown[k]) or self._as_typed(cell, unescaped(shown[k]))
         is_foreign = self._check_row(cells, rights)
         for k, cell in cells.items():
             right = rights[k]
@@ -280,10 +296,41 @@ class LabelReader:
             if is_foreign:
                 if is_wrong:
                     self._omissions.add(FOREIGN, cell.number, cell.column, right)
+            elif is_wrong and self._is_respelt_by_program(cell, right):
+                self._omissions.add(RESPELT, cell.number, cell.column, right)
+                if (place := self._place(cell, cell.value, is_wrong=False)) is not None:
+                    yield *place, False, cell.value
             elif is_wrong and self._is_rewritten_in_row(cell, right):
                 self._omissions.add(REWRITTEN, cell.number, cell.column, right)
             elif (place := self._place(cell, right, is_wrong=is_wrong)) is not None:
+                if is_wrong:
+                    self._report_spelling(cell, right, is_explicit=False)
                 yield *place, is_wrong, right
+
+    def _as_typed(self, cell: _Cell, right: str) -> str:
+        """Remove the fraction that pandas has given to a corrected integer, as it has to the unedited ones."""
+        if self._reformat or not self._evidence.is_from_pandas or self._is_rewrite(cell.value, right):
+            return right
+        return right.removesuffix(".0") if self._formats(cell.column).has_unusual_fraction(right) else right
+
+    def _is_respelt_by_program(self, cell: _Cell, right: str) -> bool:
+        """Return True if a cell differs only because a program saved the file. It then counts as unedited."""
+        if self._reformat or self._proposal(cell) is not None:
+            return False
+        if not right:
+            return cell.value in PANDAS_NULLS and self._evidence.is_from_pandas
+        return is_rewrite(cell.value, right) and self._formats(cell.column).is_reformatting(cell.value, right)
+
+    def _report_spelling(self, cell: _Cell, right: str, *, is_explicit: bool) -> None:
+        """Report a correction that counts, although a program may have caused or respelt it."""
+        if self._reformat or right == self._proposal(cell):
+            return
+        if self._formats(cell.column).has_unusual_fraction(right) or (
+            not is_explicit and is_rewrite(cell.value, right)
+        ):
+            self._omissions.add(SUSPECT, cell.number, cell.column, right)
+        elif not is_explicit and not right and cell.value in PANDAS_NULLS:
+            self._omissions.add(EMPTIED, cell.number, cell.column)
 
     def _is_rewritten_in_row(self, cell: _Cell, right: str) -> bool:
         """Respelling a value as its column does is a correction, unless the file shows a spreadsheet at work."""

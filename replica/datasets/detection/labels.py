@@ -16,8 +16,9 @@ from replica.datasets.detection.spreadsheets import is_date, may_be_rewritten, m
 from replica.datasets.detection.table import Bits, Floats, Ints, Table, TableError, position
 from replica.text.spreadsheets import escape_formulas
 
-YES: Final = frozenset({"yes", "y", "true", "1", "x", "wrong"})
-NO: Final = frozenset({"no", "n", "false", "0", "right"})
+YES: Final = frozenset({"yes", "y", "true", "1", "1.0", "x", "wrong"})
+NO: Final = frozenset({"no", "n", "false", "0", "0.0", "right"})
+"""pandas writes 1.0 and 0.0 in a column that also has unanswered lines."""
 
 EMPTY: Final = "(empty)"
 """In the column ``right`` of a label file: the cell should be empty."""

@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from replica.datasets.content.data import Data
 from replica.datasets.content.errors import NotATable, warn_about
-from replica.datasets.content.options import ReadOptions, Warn, read_options
+from replica.datasets.content.options import ReadOptions, Warn, is_parsed_type, read_options
 from replica.datasets.content.tables.cells import float_fields, read_cells
 from replica.datasets.content.tables.formats import SUFFIXES, suffix_of
 from replica.datasets.detection.cells import text
@@ -70,7 +70,9 @@ def _read_version(data: Data) -> Table:
     rows = data._verbatim().to_arrow()
     columns = [[normalize_text(text(cell)) for cell in column.to_pylist()] for column in rows.columns]
     table = Table.from_cells([normalize_text(name) for name in rows.column_names], columns)
-    float_columns = set(map(normalize_text, float_fields(data.schema)))
+    # The text of a parsed type, such as 1,200, is not the spelling of a float.
+    parsed = {name for name, kind in data.options.types.items() if is_parsed_type(kind)} - float_fields(rows.schema)
+    float_columns = set(map(normalize_text, float_fields(data.schema) - parsed))
     table = table.with_floats((each.name, each.values) for each in table.columns if each.name in float_columns)
     table = with_version_facts(table, data)
     if data._joined_tables or data._base._table_manifest.format != "csv":
@@ -105,7 +107,7 @@ def read_labels(
         table: The table to label.
         other_version: Follow the rows by the companion, even if their numbers contradict this table.
         reformat: If false, values that a spreadsheet may have rewritten are left out, and if true, none is. By default,
-            those that `repair` leaves out by itself are kept.
+            the answers for single cells that `repair` leaves out by itself are kept.
         warn: Receives the lines that were left out, with the reasons. By default they are logged.
     """
     names, rows = read_rows(path)

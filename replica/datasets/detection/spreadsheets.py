@@ -31,6 +31,7 @@ _SCIENTIFIC: Final = re.compile(r"-?\d(?:[.,](\d+))?(?:E[-+]\d+|e\+(?:1[5-9]|[2-
 """As a spreadsheet writes it, or as a long number is read from a workbook."""
 _ROUNDED: Final = re.compile(r"-?(?=[\d.,]{11})\d+[.,](\d+)")
 """The format General shows eleven characters of a longer number."""
+_WHOLE: Final = re.compile(r"-?\d+(\.0)?")
 CHARACTERS_MAX: Final = 40
 DIGITS_MAX: Final = 15
 """A spreadsheet replaces further digits by zeros."""
@@ -38,6 +39,12 @@ _ONE_COMMA: Final = re.compile(r"(?<![\d.,])[1-9]\d{0,2},\d{3}(?![\d.,])")
 """The comma may separate thousands or decimals."""
 _CURRENCY: Final = re.compile(r"\s?[$\u20ac\u00a3\u00a5]\s?")
 _SYMBOL: Final = re.compile(rf"%|{_CURRENCY.pattern}")
+
+PANDAS_NULLS: Final = frozenset(
+    {"NA", "N/A", "n/a", "NaN", "nan", "-NaN", "-nan", "NULL", "null", "None", "<NA>", "#N/A", "#NA", "#N/A N/A"}
+    | {"1.#IND", "-1.#IND", "1.#QNAN", "-1.#QNAN"}
+)
+"""What pandas reads as null, and therefore saves as an empty cell."""
 
 _DAY_ZERO: Final = datetime(1899, 12, 30, tzinfo=UTC)
 """The epoch of spreadsheet serial dates."""
@@ -64,8 +71,10 @@ def may_be_rewritten(value: str, shown: str) -> bool:
         if digits := pattern.fullmatch(shown):
             exact, written = number_of(value.replace(",", ".")), float(shown.replace(",", "."))
             rounded = float(format(exact, f".{len(digits[1] or '')}{notation}"))
-            # LibreOffice rounds twice, so its last digit may be off by one.
-            is_close = notation == "e" and math.isclose(exact, written, rel_tol=10.0 ** (1 - DIGITS_MAX))
+            # LibreOffice rounds twice, and pandas' parser is inexact, so the last digits may be off.
+            is_long = notation == "e" or (len(value) > DIGITS_MAX and not exact.is_integer())
+            tolerance = 10.0 ** (1 - DIGITS_MAX)
+            is_close = is_long and math.isclose(exact, written, rel_tol=tolerance * (100 if abs(exact) < 1 else 1))
             return rounded == written or is_close or may_be_same(value, shown)
     (day, minute, second), (shown_day, shown_minute, shown_second) = _split_time(value), _split_time(shown)
     if minute != shown_minute or shown_second not in {second, 0}:
@@ -104,9 +113,18 @@ class SpreadsheetEvidence:
     Args:
         rewrites: The original and the present text of each such cell that differs.
         is_workbook: Whether the file is a workbook.
+        has_placeholders: Whether the file still has one of `PANDAS_NULLS`.
     """
 
-    def __init__(self, rewrites: Sequence[tuple[str, str]], *, is_workbook: bool) -> None:
+    def __init__(
+        self, rewrites: Sequence[tuple[str, str]], *, is_workbook: bool, has_placeholders: bool = False
+    ) -> None:
+        # A spreadsheet empties no placeholder, so in a file that one has saved, that is still the user's correction.
+        self.is_from_pandas = (
+            bool(rewrites)
+            and not (is_workbook or has_placeholders)
+            and all(_is_pandas_spelling(*pair) for pair in rewrites)
+        )
         self.was_saved = is_workbook or bool(rewrites)
         self._rewrites = rewrites
 
@@ -122,6 +140,11 @@ class SpreadsheetEvidence:
     def _date(self) -> tuple[str, str] | None:
         """A rewritten date that shows the order of day and month."""
         return next((pair for pair in self._rewrites if restore_date(pair[1], *pair) == pair[0]), None)
+
+
+def _is_pandas_spelling(value: str, shown: str) -> bool:
+    is_integer = value.strip().lstrip("+-").isdecimal() and shown.lstrip("-").isdecimal()
+    return is_integer or shown in {"True", "False", repr(number_of(shown))}
 
 
 def _is_ambiguous_date(value: str) -> bool:
@@ -161,6 +184,17 @@ class ColumnFormats:
         if len(right) > DIGITS_MAX:
             return not right[DIGITS_MAX:].strip("0") and right not in self._values
         return len(right) < self._padded_width
+
+    def has_unusual_fraction(self, right: str) -> bool:
+        """Return True for 2006.0 in a column that writes 2006, and the reverse."""
+        if not (whole := _WHOLE.fullmatch(right)):
+            return False
+        return self._whole_numbers[bool(whole[1])] < self._whole_numbers[not whole[1]]
+
+    @cached_property
+    def _whole_numbers(self) -> Counter[bool]:
+        """How many distinct whole numbers are written with and without a fraction."""
+        return Counter(bool(whole[1]) for whole in map(_WHOLE.fullmatch, self._values) if whole)
 
     def is_respelt(self, right: str) -> bool:
         """Return True if a number, a time or a truth value is not spelt as the column spells it."""

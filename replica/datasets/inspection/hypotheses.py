@@ -154,15 +154,17 @@ def numeric(name: str, labels: Any, *, key: str | None = None) -> Hypotheses:
 
 def hypothesis(name: str, function: Callable[[Any], Any], *, key: str | None = None) -> Hypotheses:
     """Create a hypothesis from a function of a block's records. Change ``key`` whenever the function changes."""
+    if not callable(function):
+        raise InspectionError(f"the hypothesis {name!r} needs a function; for existing labels, use annotated()")
     return Hypotheses((name,), lambda block: function(block.records), None if key is None else f"own {name!r} {key}")
 
 
 def as_hypotheses(given: Any) -> list[Hypotheses]:
-    """Normalize a hypothesis, nested lists of them, or a mapping of names to functions, to a list."""
+    """Normalize a hypothesis, nested lists of them, or a mapping of names to functions or labels, to a list."""
     if isinstance(given, Hypotheses):
         return [given]
     if isinstance(given, Mapping):
-        return [hypothesis(str(name), function) for name, function in given.items()]
+        return [(hypothesis if callable(each) else _from_labels)(str(name), each) for name, each in given.items()]
     if isinstance(given, Iterable) and not isinstance(given, str | bytes):
         return [each for some in given for each in as_hypotheses(some)]
     if callable(given):
@@ -268,6 +270,8 @@ def _from_labels(name: str, values: Any) -> Hypotheses:
         values = list(values)  # a pandas column of lists
     ragged = isinstance(values, list | tuple) and bool(values) and np.ndim(values[0]) > 0
     held = [np.asarray(each) for each in values] if ragged else np.asarray(values)
+    if not isinstance(held, list) and not held.ndim:
+        raise WrongLabels(f"{name!r} needs a function or labels for each record, not a {type(values).__name__}")
 
     def function(block: Block) -> Any:
         if block.places.max() >= len(held):

@@ -76,7 +76,8 @@ def inspect(
     Args:
         models: A `Model`, a function from records to activations, or a sequence or name mapping of these.
         data: Texts, sequences, an array, `Records`, the data of a version, or with ``metadata`` its ``NAME@VERSION``.
-        hypotheses: `Hypotheses` objects, or functions from records to labels, optionally in a mapping by name.
+        hypotheses: `Hypotheses` objects, functions from records to labels, or a mapping of names to such functions
+            or to binary labels for all the data.
         measures: ``correlation``, ``difference of means``, ``mutual information``, ``jaccard``, ``logistic l1``,
             ``logistic l2``, ``linear``, or instances of their classes, which take options. The default is
             ``correlation``, plus ``logistic l2`` for binary and categorical labels and ``linear`` for numeric ones.

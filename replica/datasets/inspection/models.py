@@ -3,7 +3,7 @@
 - a function from records to activations, or to a mapping of layers to activations;
 - `torch_model`: a PyTorch module, by the names of its layers;
 - `onnx_model`: an ONNX file, by the names of the values in its graph;
-- `sklearn_model`: the layers of scikit-learn's multi-layer perceptrons.
+- `sklearn_model`: the layers of scikit-learn's multi-layer perceptrons, also at the end of a ``Pipeline``.
 
 A library is imported only when its adapter is called. Adapters move the units to the last dimension: (records, units),
 (records, symbols, units) or (records, height, width, units).
@@ -27,6 +27,7 @@ from replica.datasets.inspection.batching import in_groups
 from replica.datasets.inspection.errors import InspectionError, WrongShape
 from replica.datasets.inspection.hooks import Behaviour, HookedModule, Target
 from replica.datasets.inspection.onnx_graph import Graph
+from replica.datasets.inspection.preprocessing import network_input, pipeline_steps
 from replica.datasets.inspection.records import Array, Block, Grid, digest, rows_of
 from replica.datasets.inspection.tokens import Pool, Tokenizer, Tokens, encode_checked
 from replica.datasets.inspection.torch_runner import TorchRunner, digest_weights
@@ -54,6 +55,7 @@ class Model:
         weights: returns a digest of the current weights, which is part of the cache key, so training invalidates it.
         selection: the layers and axes that ``extract`` returns. It is part of the cache key, whatever the version.
         features: the names of the input columns, if known. A data frame with others gives a warning.
+        takes_frames: ``extract`` and ``ablate`` receive the rows of a data frame as a frame, not as an array.
     """
 
     name: str
@@ -68,6 +70,7 @@ class Model:
     weights: Callable[[], str] | None = None
     selection: str = ""
     features: tuple[str, ...] = ()
+    takes_frames: bool = False
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "tokenizer", Tokenizer.of(self.tokenizer, self.pool))
@@ -76,7 +79,7 @@ class Model:
         """Return the rows of each layer for a block."""
         parts: dict[str, list[tuple[Array, Grid]]] = {}
         for batch, tokens in self.batches(block):
-            output = self.extract(block.records[batch])
+            output = self.extract(self.inputs(block, batch))
             layers = output if isinstance(output, Mapping) else {"": output}
             if parts and list(parts) != list(map(str, layers)):
                 raise WrongShape(f"the model {self.name!r} returned different layers for different records")
@@ -99,6 +102,12 @@ class Model:
                 )
             found[layer] = _compact(values), batches[0][1]
         return found
+
+    def inputs(self, block: Block, batch: slice) -> Any:
+        """Return the records of one call."""
+        if self.takes_frames and block.frame is not None:
+            return getattr(block.frame, "iloc", block.frame)[block.places[batch]]
+        return block.records[batch]
 
     def batches(self, block: Block) -> Iterator[tuple[slice, list[Tokens] | None]]:
         """Split a block into the model's calls, each with its tokens if there is a tokenizer."""
@@ -287,12 +296,13 @@ def sklearn_model(
     """Wrap a fitted ``MLPClassifier`` or ``MLPRegressor``. Its layers are ``hidden 1``, ``hidden 2`` and so on.
 
     Args:
-        network: The fitted estimator.
-        encode: Builds the network's input from a block's records.
-        version: See `torch_model`.
+        network: The fitted estimator, or a ``Pipeline`` that ends with it.
+        encode: Builds the input of ``network``, dense or sparse, from a block's records.
+        version: See `torch_model`. The activations of a pipeline are cached only with it.
         name: The name used in findings. Defaults to the estimator's class name.
         artifact: See `Model`.
     """
+    *transformers, network = pipeline_steps(network) or [network]
     if not hasattr(network, "coefs_"):
         raise InspectionError(f"{type(network).__name__} has no layers: pass a fitted multi-layer perceptron")
 
@@ -301,8 +311,7 @@ def sklearn_model(
         return digest([network.activation, *map(digest, arrays)])
 
     def forward(records: Any, ablation: tuple[str, Array, Array] | None = None) -> dict[str, Array]:
-        values = np.asarray(records if encode is None else encode(records), float)
-        values = values.reshape(len(values), -1)
+        values = network_input(records, encode, transformers, len(network.coefs_[0]))
         found = {}
         for number, (matrix, offset) in enumerate(zip(network.coefs_[:-1], network.intercepts_[:-1], strict=True), 1):
             found[f"hidden {number}"] = values = ACTIVATIONS[network.activation](values @ matrix + offset)
@@ -314,10 +323,10 @@ def sklearn_model(
         *_, last = forward(records, (layer, units, values)).values()
         return last @ network.coefs_[-1] + network.intercepts_[-1]
 
-    version = version or _version(hashlib.sha256(weights().encode()), {}, encode)
-    features = tuple(getattr(network, "feature_names_in_", ())) if encode is None else ()
+    version = version or _version(hashlib.sha256(weights().encode()), {}, transformers or encode)
+    features = tuple(getattr(network, "feature_names_in_", ())) if encode is None and not transformers else ()
     name = name or type(network).__name__
-    return Model(name, forward, version, artifact, ablate=ablate, weights=weights, features=features)
+    return Model(name, forward, version, artifact, ablate=ablate, weights=weights, features=features, takes_frames=True)
 
 
 def _version(state: Any, layers: Mapping[str, str], function: Any, option: Any = None) -> str | None:

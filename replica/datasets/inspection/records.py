@@ -47,6 +47,8 @@ class Block:
     number: int = 0
     longest: int = 0
     """The length of the longest record in all the data."""
+    frame: Any = None
+    """All the data with their column names and types, if they are a data frame."""
 
     def __len__(self) -> int:
         return len(self.places)
@@ -65,7 +67,10 @@ class Records:
         if isinstance(values, str):
             warnings.warn("the data are one string, so each character is a record: pass a list of texts", stacklevel=2)
         self._frame_columns = tuple(map(str, getattr(values, "columns", ())))
-        if getattr(values, "ndim", 1) > 1:
+        self._frame = values if hasattr(values, "columns") and hasattr(values, "dtypes") else None
+        if hasattr(values, "toarray"):
+            values = values.toarray()  # a sparse matrix
+        elif self._frame is not None or getattr(values, "ndim", 1) > 1:
             values = np.asarray(values)  # tensors and data frames
         elif isinstance(values, np.ndarray) and values.dtype.kind in "OU":
             values = values.tolist()
@@ -140,7 +145,9 @@ class Records:
         for number, start in enumerate(range(0, len(order), size)):
             places = order[start : start + size]
             records = self.values[places] if self.lengths is None else [self.values[place] for place in places]
-            yield Block(records, places, None if self.lengths is None else self.lengths[places], number, longest)
+            yield Block(
+                records, places, None if self.lengths is None else self.lengths[places], number, longest, self._frame
+            )
 
 
 def digest(values: Any) -> str:

@@ -116,7 +116,7 @@ def verify(
     batches = list(model.batches(block))
 
     def outputs(ablated: Array) -> Iterable[Array]:
-        return (np.asarray(ablate(block.records[batch], name, ablated, values[ablated])) for batch, _ in batches)
+        return (np.asarray(ablate(model.inputs(block, batch), name, ablated, values[ablated])) for batch, _ in batches)
 
     if metric is not None:
 

@@ -23,6 +23,7 @@ from replica.datasets.detection.table import position
 
 UNKNOWN: Final = "wrong cells without a correction remain: {}"
 OVERRULED: Final = "suggestions that a label overrules are not applied: {}"
+RESPELT: Final = "corrections that change a cell's spelling but not its value are applied, and not counted: {}"
 CONFLICTING: Final = (
     "suggestions that contradict their row's other corrections are not applied: {}. Accept one of them, or give labels"
 )
@@ -77,6 +78,18 @@ def plan_corrections(
     cells = _without_conflicts(table, cells, labels, omissions)
     omissions.report(warn)
     return [Correction(row, names[column], table.value(row, column), right) for (row, column), right in cells.items()]
+
+
+def without_respellings(corrections: Iterable[Correction], changed: Iterable[bool], warn: Warn) -> list[Correction]:
+    """Return the corrections that changed a value, and report the others, such as an emptied ``NA`` among numbers."""
+    kept, omissions = [], Omissions()
+    for each, is_changed in zip(corrections, changed, strict=True):
+        if is_changed:
+            kept.append(each)
+        else:
+            omissions.add(RESPELT, each.row, each.column, each.right)
+    omissions.report(warn)
+    return kept
 
 
 def _suggested_cells(

@@ -12,7 +12,7 @@ from typing import Any, Literal, NamedTuple
 from replica.datasets.content import Data, NotATable
 from replica.datasets.detection import Finding, TableError, read_table
 from replica.datasets.interfaces import REPAIR, Artifact, Metadata
-from replica.datasets.repair.corrections import Correction, plan_corrections
+from replica.datasets.repair.corrections import Correction, plan_corrections, without_respellings
 from replica.datasets.repair.staging import StagedCopy
 from replica.text.asset_names import split_name
 
@@ -23,6 +23,7 @@ class Repair(NamedTuple):
     version: Artifact | None
     """The new version; None after a dry run, or if there was nothing to correct."""
     corrections: list[Correction]
+    """The cells whose values change, as a diff of the two versions shows them."""
 
 
 def repair(
@@ -75,6 +76,7 @@ def repair(
             _require_repairable(metadata, data, old, name)  # a large table takes a while
         except (TableError, NotATable) as error:
             raise TableError(f"{data.name} was not repaired: {error}") from None
+        corrections = without_respellings(corrections, copy.changed_values(), warn)
         if any(each.column in data.manifest.key for each in corrections):
             warn("keys are corrected, so annotations and splits no longer match those rows")
         if dry_run:

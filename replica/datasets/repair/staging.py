@@ -59,6 +59,9 @@ class StagedCopy:
         self._options = data.options
         self._edits: dict[int, dict[int, dict[str, str]]] = {}
         """By the position of a file in the table."""
+        self._places: list[tuple[int, int, str]] = []
+        """The file, the row in it and the column of each correction."""
+        self._changed: set[tuple[int, int, str]] = set()
         for file in self._files:
             self._path(file).parent.mkdir(parents=True, exist_ok=True)
             with data._fileset.open(file) as source, self._path(file).open("wb") as target:
@@ -80,6 +83,7 @@ class StagedCopy:
         for row, column, _, right in corrections:
             number = bisect_right(starts, row) - 1
             self._edits.setdefault(members[number], {}).setdefault(row - starts[number], {})[column] = right
+            self._places.append((members[number], row - starts[number], column))
         if manifest.format == "excel":
             self._convert_workbooks(manifest.table.members)
             return
@@ -113,10 +117,21 @@ class StagedCopy:
             options = replace(options, types=options.types | {name: old for name, (old, _) in retyped.items()})
             after = Table(self._describe(options), self._open)
         for member in range(len(before.file_names)):
-            _compare(_read(before, member), _read(after, member), self._edits.get(member, {}), declared)
+            old_rows, new_rows, edits = _read(before, member), _read(after, member), self._edits.get(member, {})
+            _compare(old_rows, new_rows, edits, declared)
+            self._changed.update(
+                (member, row, name)
+                for row, cells in edits.items()
+                for name in cells
+                if not old_rows[name][row].equals(new_rows[name][row])
+            )
         for name, (old, new) in retyped.items():
             self._warn(f"the column {name!r} stays {old}, though it could now be {new}: types= (--type) converts it")
         return options
+
+    def changed_values(self) -> list[bool]:
+        """After `verify`, return for each correction whether its cell is now read as another value."""
+        return [place in self._changed for place in self._places]
 
     def _edit(self, manifest: Manifest, member: int, content: bytes, edits: Edits) -> bytes:
         if manifest.format == "parquet":

@@ -58,10 +58,6 @@ class DelimitedText:
                     dialect = _infer_types(file, dialect, rows, columns)
             entries.append((dialects.setdefault(dialect, len(dialects)), rows))
         kinds = resolve_types(columns.inferences, semicolons=any(each.separator == ";" for each in dialects))
-        for name, inference in columns.inferences.items():
-            if mark := inference.undeclared_thousands:
-                advice = f"to read numbers, set the option thousands (--thousands {mark!r})"
-                warn(files[0].name, f"the column {name!r} stays text, because it has thousands separators: {advice}")
         form = {"columns": list(kinds.items()), "dialects": list(dialects), "files": entries}
         form_options = {"thousands": options.thousands, "text": text, "declared": list(options.types)}
         if options.missing:

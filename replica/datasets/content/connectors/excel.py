@@ -12,6 +12,7 @@ from replica.datasets.content.connectors.registry import FileWarn, Form
 from replica.datasets.content.connectors.schemas import make_batch
 from replica.datasets.content.connectors.text_columns import TextColumns, text_batches
 from replica.datasets.content.connectors.type_inference import TYPES, blank_out, convert_column, resolve_types
+from replica.datasets.content.errors import NotATable
 from replica.datasets.content.options import ReadOptions
 from replica.datasets.content.tables.formats import TableFile
 from replica.datasets.content.tables.workbooks import Sheet
@@ -37,6 +38,9 @@ class Excel:
             sheet = Sheet(file, options.sheet, partial(warn, file.name))
             start, names = sheet.header(options, partial(warn, file.name))
             columns.add(file, names)
+            for name in (each for each in names if options.types.get(each) == "number_comma"):
+                if sheet.stored_floats(start, names)[name]:  # a stored 1.234 would be read as 1234
+                    raise NotATable(f"{file.name}: the column {name!r} mixes numbers and text: store them all alike")
             rows.append(columns.observe(file, text_batches(names, sheet.rows(start, drop_empty=drop_empty))))
             text.update(names[index] for index in sheet.text_columns(start) if names[index] not in options.types)
             entries.append([sheet.name, start, list(names)])

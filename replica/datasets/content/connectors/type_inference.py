@@ -15,9 +15,9 @@ from typing import Any, Final
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from replica.datasets.content.connectors.parsed_types import NULL_VALUES, suggest_type
 from replica.datasets.content.errors import NotATable
-from replica.datasets.content.options import ReadOptions
-from replica.datasets.missing_values import MISSING
+from replica.datasets.content.options import ReadOptions, is_parsed_type
 
 COMMA: Final = "comma"
 """The pseudo-type of numbers with a decimal comma."""
@@ -49,10 +49,7 @@ DISTINCT_VALUES_MAX: Final = 10_000
 
 MINOR_VERSION_MAX: Final = 40
 
-_NULL_VALUES: Final = pa.array(["", None, *MISSING], pa.string())
 _GROUPED: Final = r"^-?(0|[1-9]\d{0,2}([.,]\d{3})?)$"
-_WITH_THOUSANDS: Final = {".": r"^-?(0|[1-9]\d{0,2}(\.\d{3})*)(,\d+)?$", ",": r"^-?(0|[1-9]\d{0,2}(,\d{3})*)(\.\d+)?$"}
-"""The pattern of a number, by its thousands separator."""
 _CODE_NAME: Final = re.compile(
     r"(?i)(^|[^a-z])(version|ver|release|firmware|code|id|icd|section|chapter|clause)s?[-_ .]?(\d*|no|nr|num|number)$"
 )
@@ -88,6 +85,8 @@ class TypeInference:
         self._words = re.sub(r"(?<=[a-z])(?=[A-Z])", "_", name)
         self._decimal = options.decimal or {".": ",", ",": "."}.get(options.thousands or "")
         self._declared = options.types.get(name)
+        if self._declared and is_parsed_type(self._declared):
+            self._declared = "string"
         excluded = {".": COMMA, ",": "double"}.get(self._decimal or "")
         self._candidates = [] if self._declared else [each for each in PATTERNS if each != excluded]
         self._seen = False
@@ -95,9 +94,6 @@ class TypeInference:
         """Every cell could be an integer with a thousands separator."""
         self._distinct: set[str] | None = set()
         """The distinct cells, while they are few."""
-        self._separators = [] if self._declared or self._thousands else list(_WITH_THOUSANDS)
-        """The thousands separators with which every cell would be a number."""
-        self._has_both_marks = False
 
     def observe(self, cells: Any) -> None:
         """Narrow the candidates with more cells. Raises `NotATable` if they do not fit a declared type."""
@@ -106,18 +102,16 @@ class TypeInference:
             try:
                 convert_column(cells, self.resolve(continental=False), self._thousands)
             except pa.ArrowInvalid as error:
-                raise NotATable(f"the column {self._name!r} is not {self._declared}: {error}") from None
-        if not (self._candidates or self._separators):
+                problem = f"the column {self._name!r} is not {self._declared}: {str(error).partition('. ')[0]}"
+                raise NotATable(problem + suggest_type(cells, self._declared)) from None
+        if not self._candidates:
             return
-        cells = pc.filter(cells, pc.invert(pc.is_in(cells, _NULL_VALUES)))
+        cells = pc.filter(cells, pc.invert(pc.is_in(cells, NULL_VALUES)))
         if not len(cells):
             return
         cells, self._seen = _strip_thousands(cells, self._thousands), True
         for sample in (cells[:16], cells):  # a short prefix rules out most candidates cheaply
             self._candidates = [each for each in self._candidates if _all_match(sample, PATTERNS[each])]
-            self._separators = [each for each in self._separators if _all_match(sample, _WITH_THOUSANDS[each])]
-        if self._separators and not (self._candidates or self._has_both_marks):
-            self._has_both_marks = pc.any(pc.match_substring_regex(cells, r"\..*,|,.*\.")).as_py()
         if not self._candidates:
             return
         if self._candidates[0] in {"date32", "timestamp"}:
@@ -141,11 +135,6 @@ class TypeInference:
             self._distinct.update(distinct[: DISTINCT_VALUES_MAX + 1].to_pylist())
             if len(self._distinct) > DISTINCT_VALUES_MAX:
                 self._distinct = None
-
-    @property
-    def undeclared_thousands(self) -> str | None:
-        """The thousands separator, if the column has numbers such as 1.594,22 and stays text without that option."""
-        return self._separators[0] if self._separators and self._has_both_marks else None
 
     @property
     def decimal_mark(self) -> str | None:
@@ -224,7 +213,7 @@ def blank_out(cells: Any, missing: Sequence[str]) -> Any:
 
 def convert_column(cells: Any, kind: str, thousands: str | None = None) -> Any:
     """Cast an array of text to one of `TYPES`. Empty cells become null."""
-    is_null = pc.equal(cells, "") if kind == "string" else pc.is_in(cells, _NULL_VALUES)
+    is_null = pc.equal(cells, "") if kind == "string" else pc.is_in(cells, NULL_VALUES)
     cells = pc.if_else(is_null, pa.scalar(None, pa.string()), cells)
     if kind in {"int64", "double", COMMA}:
         cells = _strip_thousands(cells, thousands)

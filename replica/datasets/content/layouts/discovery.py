@@ -27,13 +27,14 @@ from replica.datasets.content.layouts.splits import (
 from replica.datasets.content.manifest import (
     LABELLED_LAYOUT,
     LAYOUT,
+    MEDIA_LAYOUT,
     UNLABELLED_LAYOUT,
     File,
     Manifest,
     SampleLayout,
     TableLayout,
 )
-from replica.datasets.content.options import ReadOptions
+from replica.datasets.content.options import ReadOptions, is_parsed_type
 from replica.datasets.content.storage.listing import abbreviate
 from replica.datasets.content.tables.formats import SUFFIXES, UNSUPPORTED, TableFile, suffix_of
 from replica.text.plurals import counted
@@ -136,8 +137,10 @@ def describe(
 
 
 def _lowest_layout(options: ReadOptions, samples: SampleLayout | None = None) -> int:
-    if options.missing is not None or (samples is not None and (samples.listed or samples.companions)):
+    if any(map(is_parsed_type, options.types.values())):
         return LAYOUT
+    if options.missing is not None or (samples is not None and (samples.listed or samples.companions)):
+        return MEDIA_LAYOUT
     return UNLABELLED_LAYOUT if options.labels is None and samples is None else LABELLED_LAYOUT
 
 
@@ -264,7 +267,10 @@ def _describe_table(
     if selection.classes:
         manifest = replace(manifest, layout=max(manifest.layout, LABELLED_LAYOUT))
     manifest = replace(manifest, format=selection.format, form=form, table=layout)
-    Table(manifest, open_file).check(warnings.add)
+    table = Table(manifest, open_file)
+    table.check(warnings.add)
+    for message in table.text_warnings():
+        warnings.add("", message)
     return manifest
 
 

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import functools
+import operator
+import re
 from dataclasses import dataclass
 from typing import Any
 
@@ -31,17 +34,38 @@ def _expressions(filters: Any) -> list[Any]:
     if filters is None:
         return []
     if isinstance(filters, pc.Expression):
+        if re.search(r"[=<>] null(\[[^ ]*\])?\)", str(filters)):
+            warn_about(f"the filter {filters}", "a comparison with None matches no row: use is_null() or is_valid()")
         return [filters]
     terms = [filters] if isinstance(filters, tuple) else list(filters)
     _warn_of_string_sets(terms)
     try:
         if all(isinstance(term, tuple) for term in terms):
-            return [pq.filters_to_expression([term]) for term in terms]
-        return [pq.filters_to_expression(terms)]
+            return [_comparison(term) for term in terms]
+        pq.filters_to_expression(terms)  # validates the nesting
+        alternatives = [terms] if isinstance(terms[0][0], str) else terms
+        conjunctions = (functools.reduce(operator.and_, map(_comparison, each)) for each in alternatives)
+        return [functools.reduce(operator.or_, conjunctions)]
     except (ValueError, TypeError, pa.ArrowInvalid) as error:
         raise ContentError(
             f'filters must be an Arrow expression or a list such as [("city", "==", "Oslo")]: {error}'
         ) from None
+
+
+def _comparison(term: Any) -> Any:
+    """Convert one term. In Arrow nothing equals a missing value, so a comparison with one becomes a test for it."""
+    match term:
+        case (name, "=" | "==" | "!=" as relation, value) if _is_missing(value):
+            is_null = pc.field(name).is_null(nan_is_null=True)
+            return ~is_null if relation == "!=" else is_null
+        case (name, "<" | "<=" | ">" | ">=", value) if _is_missing(value):
+            warn_about(f"the filter on {name!r}", f"no value is less or greater than {value}: use == or !=")
+    return pq.filters_to_expression([term])
+
+
+def _is_missing(value: Any) -> bool:
+    """Return True for None, NaN, and pandas' NA and NaT."""
+    return not isinstance(value, str | pa.StringScalar | pc.Expression) and str(value) in {"None", "nan", "<NA>", "NaT"}
 
 
 def _warn_of_string_sets(term: Any) -> None:

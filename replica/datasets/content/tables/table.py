@@ -12,6 +12,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from replica.datasets.content.connectors.excel import Excel
+from replica.datasets.content.connectors.parsed_types import parse_column, parsed_arrow_type, suggest_type
 from replica.datasets.content.connectors.registry import FileWarn, connector_class
 from replica.datasets.content.connectors.schemas import conform, make_batch, without_views
 from replica.datasets.content.connectors.type_inference import TYPES
@@ -21,6 +22,7 @@ from replica.datasets.content.layouts.partitions import partition_values
 from replica.datasets.content.manifest import PATH, File, Manifest
 from replica.datasets.content.tables.filters import Condition, filter_batch
 from replica.datasets.content.tables.formats import Meter, TableFile
+from replica.datasets.content.tables.type_advice import text_column_warnings
 
 
 class Table:
@@ -38,7 +40,7 @@ class Table:
         self._members, self._expect = members, expect
         self._files = [TableFile(file.name, functools.partial(open_file, file), meter=meter) for file in members]
         self._connector = connector_class(manifest.format)(self._files, manifest.form)
-        self._types = manifest.options.types
+        self._manifest, self._types = manifest, manifest.options.types
         stored = self._connector.schema
         partitions = {} if layout is None else layout.partitions
         self._shadowed = [name for name in partitions if name in stored.names]
@@ -51,7 +53,9 @@ class Table:
         fields = [*stored, *(pa.field(name, pa.type_for_alias(kind)) for name, kind in self._partitions.items())]
         self.schema = pa.schema(
             [
-                field.with_type(TYPES[self._types[field.name]]) if field.name in self._types else without_views(field)
+                field.with_type(_arrow_type(self._types[field.name]))
+                if field.name in self._types
+                else without_views(field)
                 for field in fields
             ]
         )
@@ -81,6 +85,14 @@ class Table:
                     if not _all_equal(batch.column(name), partition_values(file.name).get(name)):
                         warn("", f"the column {name!r} differs from the directory names, and was read from the files")
 
+    def text_warnings(self) -> list[str]:
+        """Describe the columns that were inferred as text, but look like numbers or times."""
+        manifest = self._manifest
+        names = [f.name for f in self._connector.schema if f.type == pa.string() and f.name not in self._types]
+        if not names or manifest.format not in {"csv", "excel", "json"} or manifest.form.get("text"):
+            return []
+        return list(text_column_warnings(self.batches(names), names, manifest.options, manifest.format))
+
     def batches(
         self, columns: list[str], conditions: Sequence[Condition] = (), members: Sequence[int] | None = None
     ) -> Iterator[Any]:
@@ -102,12 +114,27 @@ class Table:
                     values = self._partition_scalars(index) | dict.fromkeys(by_file, pa.scalar(self._files[index].name))
                     values = {name: value for name, value in values.items() if name in needed}
                     for read in self._connector.batches(index, stored, pushed):
-                        batch = read
+                        batch = self._convert_text(read)
                         for name, column in _repeated(values, len(read)).items():
                             batch = batch.append_column(name, column)
                         yield filter_batch(conform(batch, schema), all_of(by_row)).select(columns)
         finally:
             self._expect(())
+
+    def _convert_text(self, batch: Any) -> Any:
+        """Convert the declared columns that the connector has read as text."""
+        for name, kind in self._types.items():
+            index = batch.schema.get_field_index(name)
+            if index < 0 or name in self._native or "string" not in str(batch.column(index).type):
+                continue
+            cells = batch.column(index)
+            try:
+                values = cells.cast(TYPES[kind]) if kind in TYPES else parse_column(cells, kind)
+            except pa.ArrowInvalid as error:
+                problem = f"the column {name!r} is not {kind}: {str(error).partition('. ')[0]}"
+                raise pa.ArrowInvalid(problem + suggest_type(cells, kind)) from None
+            batch = batch.set_column(index, name, values)
+        return batch
 
     @contextmanager
     def _reading(self, index: int) -> Iterator[None]:
@@ -132,6 +159,10 @@ class Table:
 def all_of(conditions: Sequence[Condition]) -> Any:
     """Return the conjunction as an Arrow expression, or None if there are no conditions."""
     return functools.reduce(operator.and_, [each.expression for each in conditions]) if conditions else None
+
+
+def _arrow_type(kind: str) -> Any:
+    return TYPES[kind] if kind in TYPES else parsed_arrow_type(kind)
 
 
 def _repeated(scalars: dict[str, Any], count: int) -> dict[str, Any]:

@@ -1,0 +1,114 @@
+"""Saves a copy of a label file before a command overwrites something that a person typed into it.
+
+The old lines are compared with the new ones as text, so the result does not depend on why a line was left out. A file
+that cannot be understood is always saved.
+"""
+
+from __future__ import annotations
+
+import itertools
+import os
+import shutil
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Final
+
+import click
+
+from replica.datasets.detection.labels import NO, YES, column_name, parse_correction, parse_row_number, spellings
+from replica.datasets.detection.origin import Origin, origin_path, read_origin
+from replica.datasets.detection.readers import read_rows
+from replica.datasets.detection.table import TableError
+from replica.files.textfiles import TextFileError
+from replica.text.output import printable
+
+QUESTIONS: Final = ("row", "column", "value", "wrong", "right")
+FINDINGS: Final = ("row", "column", "value", "probability", "suggestion")
+
+_Line = Mapping[str, str]
+
+
+def back_up_edits(path: Path, new: Sequence[Sequence[str]] = ()) -> None:
+    """Copy a file and its companion to a numbered name, unless the ``new`` header and lines keep all of its edits."""
+    if not path.is_file() or not path.stat().st_size:
+        return
+    try:
+        loss = _find_loss(path, [dict(zip(new[0], line, strict=True)) for line in new[1:]])
+    except (TableError, TextFileError) as error:
+        loss = f"its lines cannot be carried over ({error})"
+    if loss is None:
+        return
+    try:
+        copy = _copy(path)
+    except OSError as error:
+        problem = f"{path} was not overwritten, because {loss}, and no copy could be saved ({error})"
+        raise click.ClickException(printable(f"{problem}: write to another file")) from None
+    click.echo(printable(f"Warning: the old {path} is saved as {copy}, because {loss}"), err=True)
+
+
+def _find_loss(path: Path, new: Sequence[_Line]) -> str | None:
+    """Describe an edit that the new lines lack."""
+    names, rows = read_rows(path)
+    if "row" not in names:
+        return "it has no column 'row'"
+    origin, kept = read_origin(path), set(map(_content, new))
+    lines = [dict(zip(names, row, strict=True)) for row in rows]
+    lost = {n: line for n, line in enumerate(lines, 2) if _content(line) not in kept and _may_be_edited(line, origin)}
+    if lost:
+        # One invalid answer makes the whole file unreadable, so that is the line to name.
+        invalid = (n for n, line in lost.items() if _answer(line.get("wrong", "")) not in {"", "yes", "no"})
+        number = next(invalid, min(lost))
+        others = f" and {len(lost) - 1} more" if len(lost) > 1 else ""
+        return f"line {number} (row {lost[number]['row']}){others} cannot be carried over"
+    if origin is not None and set(FINDINGS) <= set(names):
+        listed = {_cell(line, origin) for line in lines}
+        rejected = origin.rows.keys() - {row for row, _ in listed}
+        rejected |= {row for row, cells in origin.proposed.items() for name in cells if (row, name) not in listed}
+        if rejected:
+            return f"a line for row {min(rejected) + 1} was deleted from it"
+    return None
+
+
+def _may_be_edited(line: _Line, origin: Origin | None) -> bool:
+    """Return False only for a line that is as the check wrote it, and holds no label of an earlier round."""
+    filled = {name for name, cell in line.items() if cell}
+    values = {} if origin is None else origin.values(parse_row_number(line["row"]))
+    if origin is None:
+        return not (line.keys() >= set(QUESTIONS) and filled <= set(QUESTIONS[:3]))
+    if not (line.keys() >= set(QUESTIONS) or line.keys() >= set(FINDINGS)):
+        cells = {column_name(name, origin.columns): cell for name, cell in line.items() if name != "row"}
+        is_corrected = any(cell not in spellings(values.get(name, "")) for name, cell in cells.items())
+        return is_corrected or origin.labelled_cells != 0
+    row, column = _cell(line, origin)
+    if line["value"] not in spellings(values.get(column, "")) or not filled <= set(FINDINGS):
+        return True
+    suggestion, proposed = line.get("suggestion", ""), origin.proposed.get(row, {}).get(column)
+    return parse_correction(suggestion) != proposed and not (proposed and suggestion in spellings(proposed))
+
+
+def _cell(line: _Line, origin: Origin) -> tuple[int, str]:
+    return parse_row_number(line["row"]), column_name(line["column"], origin.columns)
+
+
+def _content(line: _Line) -> frozenset[tuple[str, str]]:
+    """Return the filled cells of a line, with one spelling for each answer."""
+    if line.keys() >= set(QUESTIONS):
+        line = {**line, "wrong": _answer(line["wrong"]) or ("yes" if line["right"] else "")}
+    return frozenset((name, cell) for name, cell in line.items() if cell)
+
+
+def _answer(cell: str) -> str:
+    word = cell.strip().lower()
+    if word in YES:
+        return "yes"
+    return "no" if word in NO else word
+
+
+def _copy(path: Path) -> Path:
+    names = (path.with_name(f"{path.stem}.{number}{path.suffix}") for number in itertools.count(1))
+    copy = next(each for each in names if not os.path.lexists(each) and not os.path.lexists(origin_path(each)))
+    copy.touch(0o600, exist_ok=False)
+    shutil.copy(path, copy)
+    if origin_path(path).is_file():
+        shutil.copy(origin_path(path), origin_path(copy))
+    return copy

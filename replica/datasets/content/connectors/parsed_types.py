@@ -1,0 +1,106 @@
+"""Parsed types: declared types for numbers and times that are written for people, such as (1,200.50) or 31.12.2024.
+
+They are never inferred. A connector reads such a column as text, and the table parses it, so they work in every format.
+"""
+
+from __future__ import annotations
+
+import re
+from datetime import datetime
+from typing import Any, Final
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from replica.datasets.missing_values import MISSING
+
+NULL_VALUES: Final = pa.array(["", None, *MISSING], pa.string())
+
+# Groups of two digits are India's, as in 12,34,567.
+_NUMBER: Final = r"^-?((\d+|[1-9]\d{0,2}(G\d{3})+|[1-9]\d?(G\d\d)+G\d{3})(M\d*)?|M\d+)([eE][-+]?\d{1,3})?$|^-?inf$"
+_SEPARATORS: Final = {"number": "[, '\u2019]", "number_comma": "[. '\u2019]"}
+NUMBER_PATTERNS: Final = {
+    kind: _NUMBER.replace("G", _SEPARATORS[kind]).replace("M", mark)
+    for kind, mark in (("number", r"\."), ("number_comma", ","))
+}
+"""By type, the cells that it reads, once `normalize_numbers` has rewritten them."""
+
+_CURRENCIES: Final = "$\u20ac\u00a3\u00a5\u20b9"
+_REWRITES: Final = (
+    ("[\u2212\u2013]", "-"),
+    (rf"^([-+(]?)[{_CURRENCIES}] *", r"\1"),
+    (rf" *[{_CURRENCIES}%]([-)]?)$", r"\1"),
+    (r"^\((.+)\)$", r"-\1"),
+    (r"^(.+)-$", r"-\1"),
+    (r"^\+([^-])", r"\1"),
+)
+_YEAR_MIN: Final = 1000
+_OVERFLOW_DAYS_MAX: Final = 3
+
+
+def parsed_arrow_type(kind: str) -> Any:
+    """Return the Arrow type of a parsed type. A format without hours gives dates."""
+    if kind in NUMBER_PATTERNS:
+        return pa.float64()
+    if kind == "timestamptz":
+        return pa.timestamp("us", "UTC")
+    return pa.timestamp("us") if re.search("%[HI]", kind) else pa.date32()
+
+
+def parse_column(cells: Any, kind: str) -> Any:
+    """Convert text to a parsed type. Placeholders become null. Raises `ArrowInvalid`, which names a cell."""
+    cells = pc.utf8_trim_whitespace(cells.cast(pa.string()))
+    cells = pc.if_else(pc.is_in(cells, NULL_VALUES), pa.scalar(None, pa.string()), cells)
+    if kind in NUMBER_PATTERNS:
+        cells = plain_numbers(cells, kind)
+    elif kind != "timestamptz":
+        cells = _parse_times(cells, kind)
+    return cells.cast(parsed_arrow_type(kind))
+
+
+def normalize_numbers(cells: Any) -> Any:
+    """Give numbers ASCII digits and a leading minus, and remove their currency or percent sign."""
+    # NFKC would also turn ten with a superscript two into 102.
+    cells = pc.if_else(pc.match_substring_regex(cells, r"\p{No}"), cells, pc.utf8_normalize(cells, "NFKC"))
+    cells = pc.utf8_trim_whitespace(cells)
+    for pattern, replacement in _REWRITES:
+        if pc.any(pc.match_substring_regex(cells, pattern)).as_py():
+            cells = pc.replace_substring_regex(cells, pattern, replacement)
+    return cells
+
+
+def plain_numbers(cells: Any, kind: str) -> Any:
+    """Respell numbers as a program writes them. Raises `ArrowInvalid`."""
+    numbers = normalize_numbers(cells)
+    _require_all(cells, pc.match_substring_regex(numbers, NUMBER_PATTERNS[kind]), kind)
+    return pc.replace_substring(pc.replace_substring_regex(numbers, _SEPARATORS[kind], ""), ",", ".")
+
+
+def suggest_type(cells: Any, declared: str) -> str:
+    """Return advice to append to the error about cells that do not fit their declared type, or an empty string."""
+    numbers = tuple(NUMBER_PATTERNS)
+    fitting = []
+    for kind in {"timestamp": ("timestamptz",), "int64": numbers, "double": numbers}.get(declared, ()):
+        try:
+            parse_column(cells, kind)
+        except pa.ArrowInvalid:
+            continue
+        fitting.append(kind)
+    return f". Declare it as {' or '.join(fitting)} instead" if fitting else ""
+
+
+def _parse_times(cells: Any, time_format: str) -> Any:
+    times = pc.strptime(cells, time_format, "us", error_is_null=True)
+    # Arrow's parser is lenient: it reads 24 as the year 24, and 31 February as 3 March.
+    _require_all(cells, pc.fill_null(pc.greater_equal(pc.year(times), _YEAR_MIN), False), time_format)
+    for cell in pc.unique(cells.filter(pc.less_equal(pc.day(times), _OVERFLOW_DAYS_MAX))).to_pylist():
+        try:
+            datetime.strptime(cell, time_format)  # noqa: DTZ007 - only validates
+        except ValueError:
+            raise pa.ArrowInvalid(f"{cell!r} is not a valid date") from None
+    return times
+
+
+def _require_all(cells: Any, fit: Any, kind: str) -> None:
+    if len(others := cells.filter(pc.invert(fit)).drop_null()):
+        raise pa.ArrowInvalid(f"{others[0].as_py()!r:.80} does not fit the type {kind}")

@@ -1,0 +1,120 @@
+"""What a person typed into a label file survives, and what a program respelt is no correction."""
+
+from pathlib import Path
+
+import numpy as np
+import pytest
+from click.testing import CliRunner
+
+from replica.cli import main
+from replica.cli.datasets import backups, label_files
+from replica.datasets.detection import Findings, Labels, Table, read_labels
+
+pd = pytest.importorskip("pandas")
+
+TABLE = Table.of({"kind": ["jet", "prop", "=1", "jte"], "year": ["2006", "NA", "1999", "2060"]})
+FILE, COPY = Path("f.csv"), Path("f.1.csv")
+
+
+@pytest.fixture(autouse=True)
+def directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def write(kind, score=0.6):
+    suggested = {0: (("jet",), np.array([-1, -1, -1, 0]))}
+    found = Findings(TABLE, np.full((4, 2), score), 0.5, np.zeros((4, 2), bool), suggested=suggested)
+    known = [] if kind == "findings" else [Labels.of(TABLE, None)]
+    getattr(label_files, f"write_{kind}")(FILE, found, *known, label_files.Source("t"))
+
+
+def edit(*replacements):
+    content = FILE.read_bytes().decode()
+    for old, new in replacements:
+        assert old in content
+        content = content.replace(old, new)
+    FILE.write_bytes(content.encode())
+    return FILE.read_bytes()
+
+
+@pytest.mark.parametrize(
+    ("kind", "replacements", "then", "named"),
+    [
+        ("questions", [(",,", ",no,"), ("jte,no", "jte,?")], "questions", "(row 4) and 7 more"),
+        ("questions", [("jte,,", "jte,no,jet")], "questions", "(row 4)"),
+        ("questions", [("jte,,", "jet,,")], "questions", "(row 4)"),
+        ("questions", [("right", "right,remark"), ("jte,,", "jte,,,ask")], "questions", "(row 4)"),
+        ("questions", [("jte,,", "jte,yes,")], "rows", "(row 4)"),
+        ("questions", [("jte,,", 'jte,"yes,')], "questions", "is not CSV"),
+        ("rows", [("4,jte", "44,jet")], "rows", "(row 44)"),
+        ("rows", [("jte", "jet")], "findings", "(row 4)"),
+        ("findings", [("0,jet", "0,prop")], "findings", "line 8 (row 4)"),
+        ("findings", [("4,kind,jte,0.6000,jet\r\n", "")], "findings", "row 4 was deleted"),
+    ],
+)
+def test_a_file_is_saved_before_an_edit_is_lost(capsys, *, kind, replacements, then, named):
+    write(kind)
+    typed = edit(*replacements)
+    COPY.write_text("an earlier copy")
+    write(then)
+    assert (COPY.read_text(), Path("f.2.csv").read_bytes()) == ("an earlier copy", typed)
+    assert Path("f.2.csv.origin.json").exists()
+    assert named in capsys.readouterr().err.partition("saved as f.2.csv")[2]
+
+
+@pytest.mark.parametrize(
+    ("kind", "replacements"),
+    [("questions", [("jte,,", "jte,,jet"), ("prop,,", "prop,N,")]), ("rows", [("jte", "jet")]), ("findings", [])],
+)
+def test_no_copy_is_made_if_nothing_is_lost(kind, replacements):
+    write(kind)
+    edit(*replacements)
+    write(kind, score=0.7)
+    assert not COPY.exists()
+
+
+def test_a_file_that_cannot_be_saved_is_not_overwritten(monkeypatch):
+    def fail(*_):
+        raise OSError("disk full")
+
+    write("questions")
+    typed = edit(("jte,,", "jte,?,"))
+    monkeypatch.setattr(backups.shutil, "copy", fail)
+    with pytest.raises(backups.click.ClickException, match="was not overwritten"):
+        write("questions")
+    assert FILE.read_bytes() == typed
+
+
+def test_rows_that_pandas_has_saved_give_the_same_labels():
+    write("rows")
+    edit(("jte,2060", "jet,2016"))
+    labels, said = set(read_labels(FILE, TABLE).cells()), []
+    pd.read_csv(FILE).to_csv(FILE, index=False)
+    assert set(read_labels(FILE, TABLE, warn=said.append).cells()) == labels
+    assert "of 'year' ('2006.0')" in said[0]
+    assert read_labels(FILE, TABLE, reformat=True).wrong.sum() == 5
+    write("rows")
+    assert set(read_labels(FILE, TABLE).cells()) == labels
+
+
+@pytest.mark.parametrize(
+    ("kind", "replacement", "right"), [("rows", ("NA", ""), ""), ("questions", ("2060,,", "2060,1.0,2016.0"), "2016.0")]
+)
+def test_an_emptied_placeholder_alone_and_an_explicit_answer_count_with_a_warning(kind, replacement, right):
+    write(kind)
+    edit(replacement)
+    said = []
+    assert [each[3] for each in read_labels(FILE, TABLE, warn=said.append).cells() if each[2]] == [right]
+    assert "'year'" in said[0]
+
+
+@pytest.mark.parametrize(
+    ("flags", "status"),
+    [("--constraints broken", 7), ("--constraints broken --json", 7), ("--constraints kept", 0), ("", 2)],
+)
+def test_a_violated_constraint_can_fail_the_check(flags, status):
+    Path("t.csv").write_text("a,b\n1,2\n4,3\n")
+    Path("broken").write_text("t1&GT(t1.a,t1.b)")
+    Path("kept").write_text("a -> b")
+    result = CliRunner().invoke(main, f"data check t.csv --fail-on-violation --findings f.csv {flags}")
+    assert (result.exit_code, FILE.exists()) == (status, status != 2), result.output
