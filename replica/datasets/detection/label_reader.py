@@ -325,9 +325,8 @@ class LabelReader:
         """Report a correction that counts, although a program may have caused or respelt it."""
         if self._reformat or right == self._proposal(cell):
             return
-        if self._formats(cell.column).has_unusual_fraction(right) or (
-            not is_explicit and is_rewrite(cell.value, right)
-        ):
+        is_respelt = not is_explicit and is_rewrite(cell.value, right)
+        if is_respelt or self._formats(cell.column).may_be_program_spelling(right):
             self._omissions.add(SUSPECT, cell.number, cell.column, right)
         elif not is_explicit and not right and cell.value in PANDAS_NULLS:
             self._omissions.add(EMPTIED, cell.number, cell.column)

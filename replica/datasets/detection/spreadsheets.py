@@ -31,6 +31,8 @@ _SCIENTIFIC: Final = re.compile(r"-?\d(?:[.,](\d+))?(?:E[-+]\d+|e\+(?:1[5-9]|[2-
 """As a spreadsheet writes it, or as a long number is read from a workbook."""
 _ROUNDED: Final = re.compile(r"-?(?=[\d.,]{11})\d+[.,](\d+)")
 """The format General shows eleven characters of a longer number."""
+_PADDED_DATE: Final = re.compile(r"(0\d[/.]\d\d|\d\d[/.]0\d)[/.]\d\d")
+_UNPADDED_DATE: Final = re.compile(r"(\d[/.]\d\d?|\d\d[/.]\d)[/.]\d\d")
 _WHOLE: Final = re.compile(r"-?\d+(\.0)?")
 CHARACTERS_MAX: Final = 40
 DIGITS_MAX: Final = 15
@@ -62,7 +64,7 @@ def may_be_rewritten(value: str, shown: str) -> bool:
     if max(len(value), len(shown)) > CHARACTERS_MAX or not any(map(str.isdigit, value)):
         return False
     if value.endswith("%") and shown.endswith("%"):
-        value, shown = value[:-1], shown[:-1]
+        return _is_rounded_percentage(value[:-1], shown[:-1]) or may_be_rewritten(value[:-1], shown[:-1])
     if _CURRENCY.search(value) and _CURRENCY.search(shown):
         value, shown = _CURRENCY.sub("", value), _CURRENCY.sub("", shown)
     if value.startswith("(") and value.endswith(")") and shown.startswith("-"):  # an accountant's negative number
@@ -82,6 +84,11 @@ def may_be_rewritten(value: str, shown: str) -> bool:
     if value.isdecimal() and shown.isdecimal():  # a float would take long ids for equal
         return int(value) == int(shown)
     return bool(shown) and (day == shown_day or _may_be_same_day(day, shown_day) or may_be_same(day, shown_day))
+
+
+def _is_rounded_percentage(value: str, shown: str) -> bool:
+    """A spreadsheet shows a percentage with two decimals, so 0.057% becomes 0.06%."""
+    return bool(re.fullmatch(r"-?\d+[.,]\d\d", shown)) and round(abs(number_of(value) - number_of(shown)), 9) <= 0.005
 
 
 def is_bare_number_of(value: str, shown: str) -> bool:
@@ -185,6 +192,21 @@ class ColumnFormats:
             return not right[DIGITS_MAX:].strip("0") and right not in self._values
         return len(right) < self._padded_width
 
+    def may_be_program_spelling(self, right: str) -> bool:
+        """Return True if a program may have rounded or padded a value that was typed as the column spells it."""
+        if _PADDED_DATE.match(right):
+            return not self._pads_dates
+        if _ROUNDED.fullmatch(right) and DIGITS_MAX - 2 <= sum(map(str.isdigit, right.lstrip("-0.,"))) <= DIGITS_MAX:
+            return any(_ROUNDED.fullmatch(form) and form.count("0") > DIGITS_MAX for form in self._formats)
+        if re.search(r"\.\d\d%$", right):
+            return any(form.endswith("%") and not form.endswith(".00%") for form in self._formats)
+        return self.has_unusual_fraction(right)
+
+    @cached_property
+    def _pads_dates(self) -> bool:
+        padded, unpadded = (sum(1 for v in self._values if each.match(v)) for each in (_PADDED_DATE, _UNPADDED_DATE))
+        return padded > unpadded
+
     def has_unusual_fraction(self, right: str) -> bool:
         """Return True for 2006.0 in a column that writes 2006, and the reverse."""
         if not (whole := _WHOLE.fullmatch(right)):
@@ -239,6 +261,8 @@ def has_lost_digits(value: str, shown: str) -> bool:
     if value.isdecimal() and shown.isdecimal():
         digits = value.lstrip("0")
         return shown != value and shown == digits[:DIGITS_MAX].ljust(len(digits), "0")
+    if value.endswith("%") and shown.endswith("%"):
+        return len(shown) < len(value) and _is_rounded_percentage(value[:-1], shown[:-1])
     is_shortened = bool(_SCIENTIFIC.fullmatch(shown) or _ROUNDED.fullmatch(shown))
     return is_shortened and may_be_rewritten(value, shown)
 

@@ -58,6 +58,11 @@ def _comparison(term: Any) -> Any:
         case (name, "=" | "==" | "!=" as relation, value) if _is_missing(value):
             is_null = pc.field(name).is_null(nan_is_null=True)
             return ~is_null if relation == "!=" else is_null
+        case (name, "in" | "not in" as relation, list() | tuple() | set() as values) if any(map(_is_missing, values)):
+            is_in = pc.field(name).is_null(nan_is_null=True)
+            if present := [each for each in values if not _is_missing(each)]:
+                is_in |= pc.field(name).isin(present)
+            return is_in if relation == "in" else ~is_in
         case (name, "<" | "<=" | ">" | ">=", value) if _is_missing(value):
             warn_about(f"the filter on {name!r}", f"no value is less or greater than {value}: use == or !=")
     return pq.filters_to_expression([term])

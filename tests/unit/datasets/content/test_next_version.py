@@ -18,6 +18,7 @@ def shops(md, tmp_path):
     return path
 
 
+@pytest.mark.filterwarnings("ignore:.*stays text")
 def test_a_forgotten_key_and_options_are_named(md, shops, caplog):
     md.draft("dataset", "d", data=shops, copy=True, inherit=False)
     assert not caplog.text
@@ -73,6 +74,7 @@ def test_the_option_missing_applies_to_text_and_numbers(table):
     assert (data.manifest.layout, table("r.csv", "a,b\n1,2\n").manifest.layout) == (4, 2)
 
 
+@pytest.mark.filterwarnings("ignore:.*stays text")
 def test_inheriting_warns_of_each_column_whose_type_has_changed(md, tmp_path, caplog):
     (path := tmp_path / "t.csv").write_text("id,zip,day,n\n1,02134,2021-03-04,1\n2,73301,2021-03-05,2\n")
     publish(md, data=path, key="id")
@@ -147,6 +149,7 @@ NAMES = {"names": ["who", "n"]}
         (VISITS, {"skip_rows": 3, "names": ["name", "visits"]}, 1),
     ],
 )
+@pytest.mark.filterwarnings("ignore:.*stays text")
 def test_an_inherited_skip_rows_never_drops_rows(md, tmp_path, caplog, *, suffix, table, options, override):
     path = tmp_path / f"t.{suffix}"
 

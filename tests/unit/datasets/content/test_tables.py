@@ -80,6 +80,7 @@ def test_other_separators_are_found(table, delimiter):
         (["", ""], [None, None]),
     ],
 )
+@pytest.mark.filterwarnings("ignore:.*stays text")
 def test_a_column_is_turned_into_numbers_only_if_nothing_is_lost(table, cells, read):
     rows = "".join(f'{number};"{cell}"\n' for number, cell in enumerate(cells))
     found = table("t.csv", f"n;x\n{rows}").to_arrow()["x"].to_pylist()

@@ -21,6 +21,9 @@ from replica.datasets.content.connectors import delimited_text, jsonlines
 
 pytestmark = pytest.mark.heavy
 
+stays_text = pytest.mark.filterwarnings("ignore:.*stays text")
+"""test_type_advice.py checks that warning."""
+
 
 def rows(data):
     found = data.to_arrow()
@@ -61,6 +64,7 @@ def column(table, cells, name="x", separator=",", **options):
         ("2024-01-02T10:00:00+02:00 2024-01-02T10:00:00Z", "x", ","),
     ],
 )
+@stays_text
 def test_cells_that_a_type_would_change_stay_text(table, cells, name, separator):
     assert column(table, cells.split(), name, separator) == cells.split()
 
@@ -88,6 +92,7 @@ def test_measurements_typed_by_hand_are_numbers(table, name):
     assert column(table, ["1.5", "2.25", "3.10"], name) == [1.5, 2.25, 3.1]
 
 
+@stays_text
 def test_types_are_inferred_over_all_files(directory):
     assert rows(directory({"a.csv": "v\n3.1\n", "b.csv": "v\n3.10\n"})) == [["v"], ["3.1"], ["3.10"]]
     assert rows(directory({"a.csv": "v,w\n1,\n", "b.csv": "w;v\n2;3\n", "c.csv": ""})) == [
@@ -104,7 +109,6 @@ RIGHT = {
     "decimal comma": ("t.csv", "preis\n1,5\n2,5\n3,75\n", [["preis"], [1.5], [2.5], [3.75]]),
     "decimal comma in some": ("t.csv", "preis\n1\n2\n3,75\n", [["preis"], [1], [2], [3.75]]),
     "decimal comma, a gap": ("t.csv", "t\nn/a\n1,5\n2,5E-03\n", [["t"], [None], [1.5], [0.0025]]),
-    "decimal comma, units": ("t.csv", "t\n12,5%\n+3,5 €\n", [["t"], ["12,5%"], ["+3,5 €"]]),
     "dot for missing": (
         "t.csv",
         "a,b,c\n1,1.5,.\n.,.,x\n3,..,.\n",
@@ -125,6 +129,11 @@ RIGHT = {
 @pytest.mark.parametrize(("name", "content", "read"), RIGHT.values(), ids=RIGHT)
 def test_an_unambiguous_file_is_read_without_a_warning(table, name, content, read):
     assert rows(table(name, content)) == read
+
+
+def test_a_column_of_amounts_with_decimal_commas_is_not_split(table):
+    with pytest.warns(DataWarning, match="t=number_comma"):
+        assert rows(table("t.csv", "t\n12,5%\n+3,5 €\n")) == [["t"], ["12,5%"], ["+3,5 €"]]
 
 
 TWO = ["column 1", "column 2"]
@@ -258,6 +267,7 @@ def test_quotes_escaped_as_spark_does_are_read(table):
         ("a,b\n1,東京\n".encode("shift_jis"), {"encoding": "shift_jis"}, [[*"ab"], [1, "東京"]]),
     ],
 )
+@stays_text
 def test_options_override_detection_and_are_stored(table, content, options, read):
     data = table("t.csv", content, **options)
     assert rows(data) == read
@@ -297,6 +307,7 @@ def test_wrong_options_leave_no_version(md, table, options, message):
         ['"2024-01-02"', '"2024-01-03"', '"unknown"'],
     ],
 )
+@stays_text
 def test_json_values_that_a_type_would_change_stay_text(table, monkeypatch, *, values, piece_bytes, wrap):
     monkeypatch.setattr(jsonlines, "CHUNK_BYTES", piece_bytes)
     lines = [f'{{"x": {wrap.format(value)}}}' for value in values]
@@ -394,6 +405,7 @@ def test_every_format_is_read_from_a_file_and_a_url_also_for_checking(md, web, n
     assert set(web.requests) == {f"/{name}{query}"}
 
 
+@stays_text
 def test_a_workbook_keeps_text_as_text_and_names_the_sheet_it_chose(table):
     times = [dt.datetime.fromisoformat(each) for each in ("2024-01-02", "2024-01-02 10:30")]
     first = [["Title"], [], ["v", "x", "at"], ["3.1", 1.5, times[0]], [], ["12", 2, times[1]]]

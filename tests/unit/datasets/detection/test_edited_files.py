@@ -87,7 +87,7 @@ def test_a_file_that_cannot_be_saved_is_not_overwritten(monkeypatch):
 
 def test_rows_that_pandas_has_saved_give_the_same_labels():
     write("rows")
-    edit(("jte,2060", "jet,2016"))
+    edit(("jte,2060", "glider,2016"))
     labels, said = set(read_labels(FILE, TABLE).cells()), []
     pd.read_csv(FILE).to_csv(FILE, index=False)
     assert set(read_labels(FILE, TABLE, warn=said.append).cells()) == labels
@@ -118,3 +118,15 @@ def test_a_violated_constraint_can_fail_the_check(flags, status):
     Path("kept").write_text("a -> b")
     result = CliRunner().invoke(main, f"data check t.csv --fail-on-violation --findings f.csv {flags}")
     assert (result.exit_code, FILE.exists()) == (status, status != 2), result.output
+
+
+@pytest.mark.parametrize(
+    ("value", "typed", "saved"),
+    [("5/11/07", "11/7/05", "11/07/05"), ("1478444.7577235354", "1150082.915412821", "1150082.91541282")],
+)
+def test_an_answer_that_libreoffice_has_padded_or_rounded_is_reported(value, typed, saved):
+    for right in (typed, saved):
+        FILE.write_text(f"row,column,wrong,right\n1,x,yes,{right}\n")
+        said = []
+        assert read_labels(FILE, Table.of({"x": [value]}), warn=said.append).right == (right,)
+        assert bool(said) == (right == saved)

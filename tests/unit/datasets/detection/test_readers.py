@@ -179,7 +179,7 @@ def test_labels_that_do_not_fit_the_table_are_refused(saved, text, message):
 
 def test_numbers_reformatted_by_a_spreadsheet_are_reported(saved):
     table = read_table(saved("name,price\nAda,12.50\nBo,7.25\nCy,8.10\n"))
-    labels = read_labels(saved("row,name,price\n1,Ada,12.5\n2,Bob,7.25\n3,Cy,8.1\n"), table)
+    labels = read_labels(saved("row,name,price\n1,Ada,12.5\n2,Bob,7.25\n3,Cy,8.1\n"), table, reformat=True)
     assert labels.respelt(table) == {"price": ("8.10", "8.1")}
 
 
@@ -199,8 +199,10 @@ def test_numbers_reformatted_by_a_spreadsheet_are_reported(saved):
 )
 def test_locale_reformatting_is_reported_and_real_corrections_are_not(saved, value, written, corrected):
     table = read_table(saved(f"name,x\nAda,{value}\n"))
-    assert read_labels(saved(f"row;name;x\n1;Ada;{written}\n"), table).respelt(table) == {"x": (value, written)}
-    assert read_labels(saved(f"row;name;x\n1;Ada;{corrected}\n"), table).respelt(table) == {}
+    assert read_labels(saved(f"row;name;x\n1;Ada;{written}\n"), table, reformat=True).respelt(table) == {
+        "x": (value, written)
+    }
+    assert read_labels(saved(f"row;name;x\n1;Ada;{corrected}\n"), table, reformat=True).respelt(table) == {}
 
 
 def test_labels_are_read_from_a_workbook(saved, tmp_path):
