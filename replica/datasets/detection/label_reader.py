@@ -315,7 +315,7 @@ class LabelReader:
 
     def _is_respelt_by_program(self, cell: _Cell, right: str) -> bool:
         """Return True if a cell differs only because a program saved the file. It then counts as unedited."""
-        if self._reformat or self._proposal(cell) is not None:
+        if self._reformat or self._proposal(cell) is not None or not self._evidence.is_conclusive:
             return False
         if not right:
             return cell.value in PANDAS_NULLS and self._evidence.is_from_pandas

@@ -33,6 +33,7 @@ _ROUNDED: Final = re.compile(r"-?(?=[\d.,]{11})\d+[.,](\d+)")
 """The format General shows eleven characters of a longer number."""
 _PADDED_DATE: Final = re.compile(r"(0\d[/.]\d\d|\d\d[/.]0\d)[/.]\d\d")
 _UNPADDED_DATE: Final = re.compile(r"(\d[/.]\d\d?|\d\d[/.]\d)[/.]\d\d")
+_DAY_AND_MONTH: Final = re.compile(r"\d\d?-[A-Za-z]{3}")
 _WHOLE: Final = re.compile(r"-?\d+(\.0)?")
 CHARACTERS_MAX: Final = 40
 DIGITS_MAX: Final = 15
@@ -133,6 +134,8 @@ class SpreadsheetEvidence:
             and all(_is_pandas_spelling(*pair) for pair in rewrites)
         )
         self.was_saved = is_workbook or bool(rewrites)
+        # Mar-09 may be a month or a day, so 9-Mar in its place may well be a correction, and proves nothing by itself.
+        self.is_conclusive = is_workbook or not all(_DAY_AND_MONTH.fullmatch(shown) for _, shown in rewrites)
         self._rewrites = rewrites
 
     def explains(self, value: str, shown: str) -> bool:

@@ -47,6 +47,7 @@ def read_both_ways(md, path, options):
         ("csv", {"decimal": "."}),
     ],
 )
+@pytest.mark.filterwarnings("ignore:.*stays text")
 def test_a_file_gives_the_same_violations_by_path_and_as_a_version(md, tmp_path, caplog, suffix, options):
     WRITERS[suffix](pd.DataFrame(FRAME), path := tmp_path / f"t.{suffix}")
     for table in read_both_ways(md, path, options):
@@ -67,6 +68,7 @@ def test_a_file_gives_the_same_violations_by_path_and_as_a_version(md, tmp_path,
         ([1.5, 2.5, "1.250"], {"decimal": ","}, [1, 2], False),
     ],
 )
+@pytest.mark.filterwarnings("ignore:.*stays text")
 def test_stored_numbers_and_text_are_read_apart(md, tmp_path, caplog, *, cells, options, above_two, warns):
     pd.DataFrame({"a": cells, "b": 2}).to_excel(path := tmp_path / "t.xlsx", index=False)
     tables = [*read_both_ways(md, path, options)]
@@ -79,6 +81,7 @@ def test_stored_numbers_and_text_are_read_apart(md, tmp_path, caplog, *, cells, 
         assert ("ambiguous" in caplog.text) == warns
 
 
+@pytest.mark.filterwarnings("ignore:.*stays text")
 def test_a_package_keeps_the_stored_numbers_of_a_joined_workbook(md, tmp_path):
     pd.DataFrame({"id": [1, 2, 3], "a": [1.125, 2.375, "1,5"]}).to_excel(path := tmp_path / "t.xlsx", index=False)
     base = md.publish(md.draft("dataset", "base", data={"id": [1, 2, 3], "b": [2, 2, 2]}, key="id"))
@@ -89,6 +92,7 @@ def test_a_package_keeps_the_stored_numbers_of_a_joined_workbook(md, tmp_path):
 
 
 @pytest.mark.parametrize("suffix", WRITERS)
+@pytest.mark.filterwarnings("ignore:.*stays text")
 def test_the_option_decimal_decides_a_text_column_in_every_format(md, tmp_path, caplog, suffix):
     WRITERS[suffix](pd.DataFrame({"a": ["1.125", "950"], "b": [1000, 1000]}), path := tmp_path / f"t.{suffix}")
     for table in read_both_ways(md, path, {"decimal": ","}):

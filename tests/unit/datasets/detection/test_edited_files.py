@@ -130,3 +130,10 @@ def test_an_answer_that_libreoffice_has_padded_or_rounded_is_reported(value, typ
         said = []
         assert read_labels(FILE, Table.of({"x": [value]}), warn=said.append).right == (right,)
         assert bool(said) == (right == saved)
+
+
+def test_a_day_without_a_year_is_a_correction_unless_other_cells_show_a_spreadsheet():
+    table = Table.of({"issue": ["Mar-09"], "price": ["1.50"]})
+    for price, corrections in (("1.50", 1), ("1.5", 0)):
+        FILE.write_text(f"row,issue,price\n1,9-Mar,{price}\n")
+        assert read_labels(FILE, table).wrong.sum() == corrections
