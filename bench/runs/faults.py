@@ -270,12 +270,22 @@ class Timeline:
             if injected := [each for each in self._active if each.fault.injected]:
                 self._send_faults(self._active, injected)
 
+    def _active_at(self, replica: int, kind: str) -> list[_ActiveFault]:
+        return [each for each in self._active if each.replica == replica and each.fault.kind == kind]
+
     def _apply(self, active: _ActiveFault) -> None:
+        # A powered-off process is only frozen. Healing any other fault of that process would bring it back early.
+        if active.fault.kind in _ON_PROCESSES and self._active_at(active.replica, "power-off"):
+            raise ClusterError(f"replica {active.replica} is powered off")
         match active.fault.kind:
             case "kill" | "crash":
                 self._members.kill(active.replica)
             case "stop":
                 self._members.stop(active.replica)
+            case "power-off" if pauses := self._active_at(active.replica, "pause"):
+                for pause in pauses:
+                    pause.event.until_s = self._now()
+                    self._active.remove(pause)
             case "pause" | "power-off":
                 self._members.pause(active.replica)
             case _:

@@ -379,3 +379,20 @@ async def test_overlapping_disk_faults_add_up_in_the_kernel_and_heal_separately(
     assert cluster.done == [(2, 0.02), (2, float("inf")), (2, 0.02), (2, 0)]
     assert timeline.events()[1].detail == "hung disk of 2 (leader)"
     assert not injected
+
+
+async def test_the_end_of_a_pause_does_not_revive_a_replica_that_was_powered_off_meanwhile(injected):
+    cluster = FakeCluster()
+    timeline = await play(cluster, "0s pause 1 for 0.01s", "0s power-off 1 for 0.05s", until=3)
+    await timeline.stop()
+    assert cluster.done == [("pause", 1), ("kill", 1), ("start", 1)]
+    assert all(event.until_s is not None and not event.error for event in timeline.events())
+
+
+@pytest.mark.parametrize("kind", ["pause", "kill", "stop", "power-off"])
+async def test_a_replica_without_power_has_no_process_for_another_fault(injected, kind):
+    cluster = FakeCluster()
+    timeline = await play(cluster, "0s power-off 1 for 0.05s", f"0s {kind} 1 for 0.01s", until=3)
+    await timeline.stop()
+    assert cluster.done == [("pause", 1), ("kill", 1), ("start", 1)]
+    assert [event.error for event in timeline.events()] == ["", "replica 1 is powered off"]
