@@ -158,3 +158,13 @@ def test_one_module_knows_chunks_and_one_appends_points():
 def test_mlflows_api_writes_only_through_the_layers_below():
     direct_write = re.compile(r"txn\.(?:put|delete)\(|writer\.(?:create|write)\(|write_(?:run|state|stages|purge)\(")
     assert not [path.name for path in PACKAGE.glob("mlflow/**/*.py") if direct_write.search(path.read_text())]
+
+
+def test_the_modules_of_scores_keep_their_paths_of_release_8():
+    for package, names in {
+        "tracking": ("attribution", "call_order", "keep_best_check", "version_series"),
+        "attempts": ("intervals", "later_values", "readings", "stray_values", "version_metrics"),
+    }.items():
+        for name in names:
+            old = importlib.import_module(f"replica.metadata.{package}.{name}")
+            assert old is importlib.import_module(f"replica.metadata.scores.{name}")
