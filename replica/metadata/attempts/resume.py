@@ -33,7 +33,7 @@ from replica.metadata.metrics.archive import EntryPool, PointArchive
 from replica.metadata.metrics.guard import OwnerGuard
 from replica.metadata.metrics.names import is_system_metric
 from replica.metadata.metrics.points import CURVES_AT_ONCE
-from replica.metadata.model import COMPLETE, RUNNING, TRACEBACK_TAGS, Execution, Point, is_deleted
+from replica.metadata.model import COMPLETE, LATER_FAILURE_TAG, RUNNING, TRACEBACK_TAGS, Execution, Point, is_deleted
 from replica.metadata.storage import archive_keys
 from replica.metadata.storage.keys import LAYOUT_2, ArchiveSection
 from replica.metadata.storage.transaction import TransactionBuilder
@@ -75,6 +75,7 @@ async def resume_run(
     key, marker = backend.keys.fence(identity), backend.keys.archive(identity, ArchiveSection.MARKER)
     contexts: list[int] = []
     truncate_at, is_repeated = step, False
+    failure_tags = (*TRACEBACK_TAGS, LATER_FAILURE_TAG) if reopen else TRACEBACK_TAGS  # only a complete run has that
     versions: dict[int, int] = {}  # that each attempt would give the fence key, by the revision of its reads
 
     async def build(txn: TransactionBuilder) -> Execution:
@@ -96,7 +97,7 @@ async def resume_run(
             is_repeated = True
         truncate_at = min(steps, default=None)
         txn.put(key, b"" if truncate_at is None else b"%d" % truncate_at)
-        await backend.tags.write_tags(txn, identity, dict.fromkeys(TRACEBACK_TAGS))
+        await backend.tags.write_tags(txn, identity, dict.fromkeys(failure_tags))
         after = msgspec.structs.replace(await revive(backend, txn, before, contexts), state=RUNNING, error="")
         return await write_state(backend, txn, before, after, lease=lease)
 
@@ -104,7 +105,7 @@ async def resume_run(
         backend.keys.object(identity),
         key,
         marker,
-        *(backend.keys.tag(identity, name) for name in TRACEBACK_TAGS),
+        *(backend.keys.tag(identity, name) for name in failure_tags),
     )
     execution = None
     while execution is None:

@@ -263,3 +263,10 @@ def test_the_command_shows_results_first_and_the_columns_of_its_order(job):
     orders = ["--order-by", "-metrics.perf/c.max", "--order-by", "params.depth"]
     heading, row = map(str.split, command(job, "runs", "-m", "lr", *orders).output.splitlines())
     assert (heading[5:-1], row[-4:-1]) == (["perf/c.max", "lr", "depth"], ["1", "1", "3"])
+
+
+def test_a_reopened_run_loses_the_failure_of_its_former_process(job):
+    with job.start() as run:
+        run.set_tags({"synod.later_failure": "ValueError: diverged"})
+    job.start(reopen=True).finish()
+    assert "synod.later_failure" not in job.md.tags(job.run)
