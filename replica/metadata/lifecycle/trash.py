@@ -177,6 +177,12 @@ async def find_taken_by_default(backend: Backend, runs: Sequence[Execution], rev
     return taken
 
 
+async def with_derived_causes(backend: Backend, runs: Sequence[Execution], revision: int) -> dict[int, Execution]:
+    """Return the runs that `gc` spares, with their cause, for a copy that lacks the history of ``default``."""
+    taken = await find_taken_by_default(backend, runs, revision)
+    return {run.id: with_cause(run, "default") for run in runs if run.id in taken}
+
+
 async def _was_deleted_default(backend: Backend, identity: int, revision: int) -> bool:
     """Return True if an experiment was ever deleted as ``default``. The next training restores it without its runs."""
     item = await backend.db.get_key(backend.keys.object(identity), revision)

@@ -16,6 +16,7 @@ from replica.metadata.attempts.forks import SOURCE_TAG
 from replica.metadata.attempts.history import RunHistory
 from replica.metadata.batching import batched
 from replica.metadata.lifecycle.experiments import read_former_names
+from replica.metadata.lifecycle.trash import with_derived_causes
 from replica.metadata.metrics.bulk_reader import BulkPointReader
 from replica.metadata.model import EXPERIMENT, LOGGED_MODEL_TYPE, AnyObject, Artifact, Execution, Kind, Point, Version
 from replica.metadata.objects.params import read_params
@@ -186,7 +187,9 @@ async def _objects(metadata: AsyncMetadata, ids: Sequence[int], revision: int) -
         objects = await metadata.backend.db.pins.for_export(objects, revision)
         versions = [each for each in objects if isinstance(each, Artifact) and each.metrics]
         current = {each.id: each for each in await VersionMetrics(metadata.backend).as_recorded(versions, revision)}
-        objects = [current.get(each.id, each) for each in objects]
+        runs = [each for each in objects if isinstance(each, Execution)]
+        spared = await with_derived_causes(metadata.backend, runs, revision)
+        objects = [current.get(each.id) or spared.get(each.id) or each for each in objects]
         await metadata.backend.db.pins.correct_tags(objects, tags, revision)
         owners = [each.id for each in objects if isinstance(each, Execution) or each.type == LOGGED_MODEL_TYPE]
         experiments = [each.id for each in objects if each.type == EXPERIMENT]

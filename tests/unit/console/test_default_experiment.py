@@ -5,8 +5,10 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
+from replica.metadata import AsyncMetadata
 from replica.metadata.lifecycle.trash import cause_of
 from replica.metadata.model import DELETED_PROPERTY, is_deleted, now_ms
+from replica.metadata.transfer import export, import_records
 from tests.support.space import train
 from tests.unit.console.test_deletion import api, root  # noqa: F401 - a fixture
 
@@ -60,3 +62,12 @@ async def test_gc_spares_and_lists_what_an_earlier_release_took_with_default(con
 async def test_gc_takes_a_shared_run_if_default_was_never_deleted(console, ids):
     await mark_as_release_8(console.md, ids.fold)
     assert ids.fold in (await console.md.gc(grace_s=0)).deleted
+
+
+async def test_a_copy_of_the_store_also_spares_what_an_earlier_release_took(console, ids):
+    md, copy = console.md, AsyncMetadata(console.md.store, prefix="copy/")
+    await mark_as_release_8(md, ids.fold, ids.default)
+    await train(md, "default")  # only the history of the experiment now shows that it was deleted
+    await import_records(copy, [record async for record in export(md)])
+    report = await copy.gc(grace_s=0, dry_run=True)
+    assert (len(report.deleted), ["restore it" in why for why in report.kept.values()]) == (0, [True])
