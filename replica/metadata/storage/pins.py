@@ -225,7 +225,7 @@ class PinReader:
             if item is not None and isinstance(live := decode_object(item), Artifact):
                 state = pinned.state if record.holders else live.state
                 times = {"created": live.created, "revision": live.revision, "update_time_ms": live.update_time_ms}
-                pinned = replace(pinned, state=state, **times)
+                pinned = replace(with_scores_of(pinned, live), state=state, **times)
         return replace(pinned, uri="", custom={}, properties={}) if pinned.state == PURGED else pinned
 
     async def target(self, pin: PinRecord, revision: int) -> Artifact:
@@ -262,7 +262,7 @@ class PinReader:
             if is_verifiable and fingerprint(cast("Artifact", live)) == record.original:
                 return live
             custom = {name: value for name, value in record.artifact.custom.items() if name != DETAILS_PROPERTY}
-            return cast("T", replace(record.artifact, custom=custom, properties=custom))
+            return cast("T", replace(with_scores_of(record.artifact, live), custom=custom, properties=custom))
 
         return [choose(each) for each in objects]
 
@@ -299,3 +299,20 @@ def _to_policy(item: KeyValue | None) -> ProtectionPolicy | None:
     if policy is not None and policy.format > FORMAT:
         raise WrongLayout(f"the protected aliases have format {policy.format}, and this package reads {FORMAT}")
     return policy
+
+
+def with_scores_of(pinned: Artifact, live: AnyObject) -> Artifact:
+    """Return a pinned version with its current step and metrics, if it has any.
+
+    A pin fixes bytes, and any writer may score a version. The deletion of a run stores its versions' scores in their
+    own records, since it may not write pins.
+    """
+    if not isinstance(live, Artifact) or (live.step is None and not live.metrics):
+        return pinned
+    return replace(
+        pinned,
+        step=live.step,
+        metrics=live.metrics,
+        metric_origins=live.metric_origins,
+        metric_datasets=live.metric_datasets,
+    )

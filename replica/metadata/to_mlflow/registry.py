@@ -114,6 +114,8 @@ class RegistryCopier:
             note(f"its number is taken in MLflow, where it is version {copy.version}")
         # MLflow takes a model's metric only as a point of a run, which would change that run's curve.
         tags = {f"{RESERVED}metrics.{name}": repr(value) for name, value in artifact.metrics.items()}
+        tags |= {f"{RESERVED}metric_origins.{name}": origin for name, origin in artifact.metric_origins.items()}
+        tags |= {f"{RESERVED}metric_datasets.{name}": dataset for name, dataset in artifact.metric_datasets.items()}
         if artifact.step is not None:
             tags[f"{RESERVED}step"] = str(artifact.step)
         tags |= property_tags(artifact.custom) | to_dict(entity.tags)

@@ -155,7 +155,7 @@ class SourceStore:
                 [(name, each) for each in versions], revision
             )
             found = []
-            for version, entity in zip(await backend.db.pins.with_copies(versions, revision), entities, strict=True):
+            for version, entity in zip(versions, entities, strict=True):
                 sources = await backend.reader.neighbours(version, EdgeCode.DEPENDENCIES, revision, Artifact)
                 same = (each.id for each in sources if each.uri.rstrip("/") == version.uri.rstrip("/"))
                 found.append(SourceVersion(version, entity, next(same, None)))
