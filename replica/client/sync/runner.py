@@ -231,4 +231,5 @@ class StoreRunner:
 class SyncStore(Protocol):
     """The part of `Store` that its leases, locks, watches and transactions need."""
 
-    _runner: StoreRunner
+    @property
+    def _runner(self) -> StoreRunner: ...

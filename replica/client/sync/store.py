@@ -61,6 +61,12 @@ class Store:
         self._runner = StoreRunner(url, options, opener)
         self._before_close: Callable[[Store], None] | None = None
         """Detaches a client of a ``file:`` store from a session that others share."""
+        self._claim_runner: Callable[[Store], StoreRunner]
+
+    @functools.cached_property
+    def _runner(self) -> StoreRunner:
+        """A client of a ``file:`` store that others may share gets its runner at its first use."""
+        return self._claim_runner(self)
 
     # ------------------------------------------------------------------------------------------------------ writing
 

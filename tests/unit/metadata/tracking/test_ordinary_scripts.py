@@ -270,3 +270,15 @@ def test_a_reopened_run_loses_the_failure_of_its_former_process(job):
         run.set_tags({"synod.later_failure": "ValueError: diverged"})
     job.start(reopen=True).finish()
     assert "synod.later_failure" not in job.md.tags(job.run)
+
+
+def test_a_client_keeps_a_file_store_open_after_a_run_only_if_it_was_used(tmp_path):
+    with synod.connect(url := f"file:{tmp_path}/store") as store:
+        md = synod.Metadata(store)
+        synod.start_run(endpoints=url).finish()
+        with Store(url, store.options) as unshared:
+            unshared.put("key", "value")
+        with synod.start_run(endpoints=url):
+            lease = store.lease(600)
+        store.put("leased", "value", lease=lease.id)
+        assert len(md.find("synod.run")) == 2
