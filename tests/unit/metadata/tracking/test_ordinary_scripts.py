@@ -263,3 +263,22 @@ def test_the_command_shows_results_first_and_the_columns_of_its_order(job):
     orders = ["--order-by", "-metrics.perf/c.max", "--order-by", "params.depth"]
     heading, row = map(str.split, command(job, "runs", "-m", "lr", *orders).output.splitlines())
     assert (heading[5:-1], row[-4:-1]) == (["perf/c.max", "lr", "depth"], ["1", "1", "3"])
+
+
+def test_a_reopened_run_loses_the_failure_of_its_former_process(job):
+    with job.start() as run:
+        run.set_tags({"synod.later_failure": "ValueError: diverged"})
+    job.start(reopen=True).finish()
+    assert "synod.later_failure" not in job.md.tags(job.run)
+
+
+def test_a_client_keeps_a_file_store_open_after_a_run_only_if_it_was_used(tmp_path):
+    with synod.connect(url := f"file:{tmp_path}/store") as store:
+        md = synod.Metadata(store)
+        synod.start_run(endpoints=url).finish()
+        with Store(url, store.options) as unshared:
+            unshared.put("key", "value")
+        with synod.start_run(endpoints=url):
+            lease = store.lease(600)
+        store.put("leased", "value", lease=lease.id)
+        assert len(md.find("synod.run")) == 2
