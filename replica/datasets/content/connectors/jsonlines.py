@@ -53,6 +53,10 @@ class JsonLines:
         is_document = rows == [1] and _is_object_document(files[0])
         if is_document and all(each.tags & {"object", "list"} for each in shape.fields.values()):
             warn(files[0].name, "one object was read as one row: write an object per row (pandas: orient='records')")
+        for name, each in shape.fields.items():
+            if options.types.get(name) == "number_comma" and each.tags & {"float", "inexact"}:  # 1.234 is not 1234
+                problem = f"the field {name!r} has JSON numbers, whose point number_comma would misread"
+                raise NotATable(f"{problem}: write all of its values as numbers, or all as text")
         # A declared column is read as the text that was written, and cast afterwards.
         fields = [
             (name, pa.string() if name in options.types else each.arrow_type(lambda text: warn("", text), name))

@@ -53,7 +53,11 @@ def parse_column(cells: Any, kind: str) -> Any:
     cells = pc.if_else(pc.is_in(cells, NULL_VALUES), pa.scalar(None, pa.string()), cells)
     if kind in NUMBER_PATTERNS:
         cells = plain_numbers(cells, kind)
-    elif kind != "timestamptz":
+    elif kind == "timestamptz":
+        # Arrow refuses the zone's name, and more than six decimals even if the others are zeros.
+        cells = pc.replace_substring(cells, " UTC", "Z")
+        cells = pc.replace_substring_regex(cells, r"(\.\d{6})0+([-+Z])", r"\1\2")
+    else:
         cells = _parse_times(cells, kind)
     return cells.cast(parsed_arrow_type(kind))
 

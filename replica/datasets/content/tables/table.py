@@ -125,9 +125,13 @@ class Table:
         """Convert the declared columns that the connector has read as text."""
         for name, kind in self._types.items():
             index = batch.schema.get_field_index(name)
-            if index < 0 or name in self._native or "string" not in str(batch.column(index).type):
+            if index < 0 or name in self._native:
                 continue
             cells = batch.column(index)
+            # A cast would take 20240102 for a count of days, and ignore the declared format.
+            has_date_digits = "%" in kind and not pa.types.is_temporal(cells.type)
+            if not (has_date_digits or "string" in str(cells.type)):
+                continue
             try:
                 values = cells.cast(TYPES[kind]) if kind in TYPES else parse_column(cells, kind)
             except pa.ArrowInvalid as error:
@@ -153,7 +157,12 @@ class Table:
     def _partition_scalars(self, index: int) -> dict[str, Any]:
         values = partition_values(self._files[index].name) if self._partitions else {}
         values |= self._labels.of(self._files[index].name)
-        return {name: pa.scalar(values.get(name)).cast(self.schema.field(name).type) for name in self._partitions}
+        return {name: self._partition_scalar(name, values.get(name)) for name in self._partitions}
+
+    def _partition_scalar(self, name: str, value: Any) -> Any:
+        if (kind := self._types.get(name)) and kind not in TYPES:
+            return parse_column(pa.array([value]), kind)[0]
+        return pa.scalar(value).cast(self.schema.field(name).type)
 
 
 def all_of(conditions: Sequence[Condition]) -> Any:

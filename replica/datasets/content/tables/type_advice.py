@@ -94,6 +94,8 @@ class _TextColumn:
         self._has_codes = self._rounds = False
         self._strays: dict[str, None] = {}
         """The first distinct cells that look like neither a number nor a time."""
+        self._padded = ""
+        """A placeholder with spaces around it, as in a spreadsheet's accounting format."""
         self._examples: dict[int, str] = {}
         """By position in `_ORDINARY`."""
         self._ambiguous: str | None = None
@@ -108,9 +110,15 @@ class _TextColumn:
         return self._typed >= SHARE_MIN * self._cells and 2 * self._addresses < self._typed
 
     def observe(self, cells: Any) -> None:
-        present = cells.filter(pc.invert(pc.is_in(cells, NULL_VALUES)))
-        if self._is_json and len(present) < len(cells) - cells.null_count:
-            self._kinds = list(filter(is_parsed_type, self._kinds))  # in JSON, only these read placeholders as null
+        present = cells.filter(pc.invert(pc.is_in(pc.utf8_trim_whitespace(cells), NULL_VALUES)))
+        # Only the parsed types read a placeholder as null if it is in JSON, or has spaces around it.
+        nulls = cells.null_count if self._is_json else pc.is_in(cells, NULL_VALUES).true_count
+        if len(present) < len(cells) - nulls:
+            self._kinds = list(filter(is_parsed_type, self._kinds))
+            self._separators = []
+            others = cells.filter(pc.invert(pc.is_in(cells, NULL_VALUES)))
+            if len(padded := others.filter(pc.is_in(pc.utf8_trim_whitespace(others), NULL_VALUES))):
+                self._padded = padded[0].as_py()
         if not len(present):
             return
         is_number = pc.match_substring_regex(normalize_numbers(present), _NUMBER)
@@ -142,7 +150,7 @@ class _TextColumn:
 
     def warning(self) -> str:
         example = self._examples[min(self._examples)]
-        decisive = next(iter(self._strays), example)[:CELL_CHARACTERS_MAX]
+        decisive = next(iter(self._strays), self._padded or example)[:CELL_CHARACTERS_MAX]
         return (
             f"{stays_text(self.name)}, because of cells such as {decisive!r}. {self._advice(example)}. "
             f"To keep the text, pass {self._type_flag('string')}"
@@ -177,10 +185,10 @@ def _convert(cells: Any, kind: str) -> Any:
     """Return the cells as a declared type reads them, or None if it refuses one."""
     try:
         values = convert_column(cells, kind) if kind in TYPES else parse_column(cells, kind)
-    except pa.ArrowInvalid:
+        pc.min_max(values).as_py()  # Python has only the years 1 to 9999
+    except (ValueError, OverflowError):
         return None
-    has_year_zero = kind in _TIME_TYPES and _count(cells, r"^\s*0000")  # Python has none
-    return None if has_year_zero else values
+    return values
 
 
 def _count(cells: Any, pattern: str) -> int:

@@ -6,7 +6,9 @@ import json
 import re
 import shlex
 
+import pyarrow as pa
 import pyarrow.compute as pc
+import pyarrow.parquet as pq
 import pytest
 import xlsxwriter
 
@@ -26,6 +28,9 @@ SPELLINGS = {
     "trailing minus": {"12,5-": -12.5, "3": 3},
     "full width": {"\uff11\uff12\uff0e\uff15": 12.5, "3": 3},
     "zones": {"2024-01-02T10:00:00Z": time("2024-01-02T10:00Z"), "2024-01-02T10:00+02:00": time("2024-01-02T08:00Z")},
+    "named zone": {"2024-01-02 10:00:00 UTC": time("2024-01-02T10:00Z")},
+    "seven decimals": {"2024-01-02T10:00:00.1200000Z": time("2024-01-02T10:00:00.12Z")},
+    "padded placeholder": {"1200": 1200, " - ": None},
     "day first": {"31.12.2024": dt.date(2024, 12, 31), "1.2.2024": dt.date(2024, 2, 1)},
     "month first": {"12/31/2024 1:05 PM": time("2024-12-31T13:05")},
 }
@@ -121,3 +126,29 @@ def test_a_filter_finds_missing_values(table, cell, missing):
     for filters in ([("the x", "<", None)], pc.field("the x") == pc.scalar(None)):
         with pytest.warns(DataWarning, match="None"):
             assert rows(filters) == []
+
+
+@pytest.mark.parametrize("cell", ["0001-01-01T00:00:00+01:00", "9999-12-31T23:59:59-05:00"])
+def test_a_time_at_the_end_of_the_calendar_is_published_as_text(table, cell):
+    assert "No type reads" in follow_advice(table, [cell])[0]
+
+
+def test_the_point_of_a_json_number_is_no_thousands_separator(table):
+    with pytest.raises(NotATable, match="'the x' has JSON numbers"):
+        table("t.jsonl", encode([1.234, "1,5"], "jsonl"), types={"the x": "number_comma"})
+
+
+def test_a_date_format_reads_the_digits_of_a_stored_integer(table):
+    pq.write_table(pa.table({"x": [2024010210]}), file := io.BytesIO())
+    data = table("t.parquet", file.getvalue(), types={"x": "%Y%m%d%H"})
+    assert data.to_arrow()["x"].to_pylist() == [time("2024-01-02T10:00")]
+
+
+@pytest.mark.parametrize(
+    ("cell", "kind", "value"), [("1.200", "number_comma", 1200), ("20240102", "%Y%m%d", dt.date(2024, 1, 2))]
+)
+def test_a_parsed_type_reads_a_partition(open_draft, tmp_path, *, cell, kind, value):
+    (directory := tmp_path / "parts" / f"x={cell}").mkdir(parents=True)
+    (directory / "t.csv").write_text("a,b\n1,2\n")
+    data = open_draft("parts", directory.parent, {"types": {"x": kind}})
+    assert data.to_arrow(filters=[("x", "==", value)])["x"].to_pylist() == [value]
