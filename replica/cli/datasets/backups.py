@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import itertools
 import os
+import re
 import shutil
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -19,7 +20,7 @@ from replica.datasets.detection.labels import NO, YES, column_name, parse_correc
 from replica.datasets.detection.origin import Origin, origin_path, read_origin
 from replica.datasets.detection.readers import read_rows
 from replica.datasets.detection.table import TableError
-from replica.files.textfiles import TextFileError
+from replica.files.textfiles import TextFileError, read_text
 from replica.text.output import printable
 
 QUESTIONS: Final = ("row", "column", "value", "wrong", "right")
@@ -51,11 +52,13 @@ def _find_loss(path: Path, new: Sequence[_Line]) -> str | None:
     names, rows = read_rows(path)
     if "row" not in names:
         return "it has no column 'row'"
+    if not re.match(r'\W*row"?[,;\t|]', read_text(path)):  # `read_rows` skips remarks above the header
+        return "line 1 is not the header that the check writes"
     origin, kept = read_origin(path), set(map(_content, new))
     lines = [dict(zip(names, row, strict=True)) for row in rows]
     lost = {n: line for n, line in enumerate(lines, 2) if _content(line) not in kept and _may_be_edited(line, origin)}
     if lost:
-        # One invalid answer makes the whole file unreadable, so that is the line to name.
+        # An invalid answer makes the copy unreadable, so that is the line to name.
         invalid = (n for n, line in lost.items() if _answer(line.get("wrong", "")) not in {"", "yes", "no"})
         number = next(invalid, min(lost))
         others = f" and {len(lost) - 1} more" if len(lost) > 1 else ""
@@ -81,6 +84,8 @@ def _may_be_edited(line: _Line, origin: Origin | None) -> bool:
         return is_corrected or origin.labelled_cells != 0
     row, column = _cell(line, origin)
     if line["value"] not in spellings(values.get(column, "")) or not filled <= set(FINDINGS):
+        return True
+    if "probability" in line and not re.fullmatch(r"[01]\.\d{4}", line["probability"]):
         return True
     suggestion, proposed = line.get("suggestion", ""), origin.proposed.get(row, {}).get(column)
     return parse_correction(suggestion) != proposed and not (proposed and suggestion in spellings(proposed))

@@ -19,6 +19,7 @@ from replica.datasets.detection import Findings, Labels, Table, TableError, read
 from replica.datasets.detection.labels import EMPTY
 from replica.datasets.detection.omissions import Omissions
 from replica.datasets.detection.origin import Origin, origin_path
+from replica.datasets.detection.readers import salvage_labels
 from replica.datasets.detection.spreadsheets import ColumnFormats, is_rewrite
 from replica.files.atomic_files import AtomicFile
 from replica.files.textfiles import TextFileError
@@ -123,7 +124,7 @@ def _answers_in(path: Path, table: Table, known: Labels, *, reformat: bool | Non
     if not path.is_file():
         return nothing
     try:
-        labels = read_labels(path, table, other_version=True, reformat=reformat, warn=warn)
+        labels = salvage_labels(path, table, reformat=reformat, warn=warn)
     except (TableError, TextFileError, OSError) as error:
         _note(f"the earlier lines of {path} are not kept as labels ({error})")
         return nothing

@@ -26,7 +26,7 @@ from replica.datasets.detection.labels import (
 )
 from replica.datasets.detection.omissions import Omissions
 from replica.datasets.detection.origin import Origin, RowLocator
-from replica.datasets.detection.row_index import RowIndex
+from replica.datasets.detection.row_index import Agreement, RowIndex
 from replica.datasets.detection.spreadsheets import (
     PANDAS_NULLS,
     REWRITTEN,
@@ -382,7 +382,12 @@ class LabelReader:
                 is_other_row = is_identified and len(replaced) > 1
             else:
                 is_other_row = is_identified or len(replaced) > 1
-            if is_other_row:
+            if is_other_row and first.is_recorded and self._keeps_identity(own, *rival):
+                self._warn(
+                    f"the corrected row {first.number + 1} resembles row {rival[0] + 1} of the table. Its corrections "
+                    "count, so make sure that they are in the right line"
+                )
+            elif is_other_row:
                 raise TableError(
                     f"the line for row {first.number + 1} matches row {rival[0] + 1} of the table better than its own: "
                     "it was numbered in another order or version. Check this table again, or, if the corrections are "
@@ -391,6 +396,16 @@ class LabelReader:
         if first.is_recorded or own.identifying:
             return False
         return len(replaced) > 1 and len(cells) == len(self._table.columns) and 2 * len(replaced) >= len(cells)
+
+    def _keeps_identity(self, own: Agreement, rival_row: int, rival: Agreement) -> bool:
+        """Return True if a line only shares values with another row, as two shops share an address.
+
+        One identifying value of its own is too little, because that may be a serial number. If the other row is in the
+        file too, some of the file's columns may have been sorted without the others.
+        """
+        if self._origin is None or not self._is_same_table or rival_row in self._origin.rows:
+            return False
+        return own.identifying > 1 or own.cells > rival.cells
 
     def _is_obvious_error(self, column: int, value: str, right: str) -> bool:
         is_more_frequent = self._index.count(column, right) > self._index.count(column, value)

@@ -23,7 +23,7 @@ from replica.datasets.content.tables.formats import SUFFIXES, suffix_of
 from replica.datasets.detection.cells import text
 from replica.datasets.detection.findings import Finding
 from replica.datasets.detection.label_reader import LabelReader
-from replica.datasets.detection.labels import Labels
+from replica.datasets.detection.labels import NO, YES, Labels
 from replica.datasets.detection.notation import normalize_text
 from replica.datasets.detection.origin import read_origin
 from replica.datasets.detection.table import Table, TableError, declared_decimal, with_version_facts
@@ -116,6 +116,15 @@ def read_labels(
         return reader.labels(names, rows)
     except TableError as error:
         raise TableError(f"{path}: {error}") from None
+
+
+def salvage_labels(path: Path, table: Table, *, reformat: bool | None, warn: Warn) -> Labels:
+    """Like `read_labels` with ``other_version``, but skip each line whose answer is neither yes nor no."""
+    names, rows = read_rows(path)
+    kinds = [name.lower() for name in names]
+    if {"column", "wrong"} <= set(kinds):
+        rows = [row for row in rows if row[kinds.index("wrong")].strip().lower() in {"", *YES, *NO}]
+    return _label_reader(path, table, warn, other_version=True, reformat=reformat).labels(names, rows)
 
 
 def read_findings(

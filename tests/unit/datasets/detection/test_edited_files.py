@@ -8,7 +8,7 @@ from click.testing import CliRunner
 
 from replica.cli import main
 from replica.cli.datasets import backups, label_files
-from replica.datasets.detection import Findings, Labels, Table, read_labels
+from replica.datasets.detection import Findings, Labels, Table, TableError, read_labels
 
 pd = pytest.importorskip("pandas")
 
@@ -40,12 +40,14 @@ def edit(*replacements):
 @pytest.mark.parametrize(
     ("kind", "replacements", "then", "named"),
     [
-        ("questions", [(",,", ",no,"), ("jte,no", "jte,?")], "questions", "(row 4) and 7 more"),
+        ("questions", [(",,", ",no,"), ("jte,no", "jte,?")], "questions", "(row 4) cannot"),
         ("questions", [("jte,,", "jte,no,jet")], "questions", "(row 4)"),
         ("questions", [("jte,,", "jet,,")], "questions", "(row 4)"),
         ("questions", [("right", "right,remark"), ("jte,,", "jte,,,ask")], "questions", "(row 4)"),
         ("questions", [("jte,,", "jte,yes,")], "rows", "(row 4)"),
         ("questions", [("jte,,", 'jte,"yes,')], "questions", "is not CSV"),
+        ("questions", [("row,", "# ask the vendor\r\nrow,")], "questions", "line 1"),
+        ("findings", [("jte,0.6000", "jte,0")], "findings", "(row 4)"),
         ("rows", [("4,jte", "44,jet")], "rows", "(row 44)"),
         ("rows", [("jte", "jet")], "findings", "(row 4)"),
         ("findings", [("0,jet", "0,prop")], "findings", "line 8 (row 4)"),
@@ -137,3 +139,28 @@ def test_a_day_without_a_year_is_a_correction_unless_other_cells_show_a_spreadsh
     for price, corrections in (("1.50", 1), ("1.5", 0)):
         FILE.write_text(f"row,issue,price\n1,9-Mar,{price}\n")
         assert read_labels(FILE, table).wrong.sum() == corrections
+
+
+def test_the_answers_beside_an_invalid_one_are_carried_over():
+    write("questions")
+    edit((",,", ",no,"), ("jte,no", "jte,?"))
+    write("questions")
+    assert len(read_labels(FILE, TABLE)) == 7
+
+
+@pytest.mark.parametrize(
+    ("kept", "listed", "is_accepted"), [(2, "1", True), (2, "12", False), (1, "1", False), (0, "1", False)]
+)
+def test_a_corrected_row_may_share_its_address_with_another(kept, listed, is_accepted):
+    table = Table.of({name: [name + row for row in "123"] for name in ("shop", "licence", "street", "x", "y")})
+    found = Findings(table, np.zeros((3, 5)), 0.5, np.zeros((3, 5), bool))
+    line = ["1", *(table.value(int(k >= kept), k) for k in range(5))]
+    label_files._write(FILE, ("row", *table.names), [line])
+    label_files._write_origin(FILE, found, listed, {}, label_files.Source("t"))
+    if is_accepted:
+        said = []
+        assert read_labels(FILE, table, warn=said.append).wrong.sum() == 3
+        assert "row 1 resembles row 2" in said[0]
+    else:
+        with pytest.raises(TableError, match="matches row 2"):
+            read_labels(FILE, table)
