@@ -44,3 +44,20 @@ async def test_a_drained_leader_passes_over_a_silent_member():
             await serving.admin("Yield", successor=drained.id)
             await eventually(lambda: cluster.leader is serving, "the leadership returns", timeout_s=0.3)
             await asyncio.sleep(0.2)
+
+
+@simulated
+async def test_a_drain_does_not_count_on_a_member_whose_disk_has_just_stalled():
+    cluster = await start_cluster(
+        settings={"sync_mode": "thread"}, options="election_timeout_min_s=1.0,election_timeout_max_s=1.1"
+    )
+    last, (drained, stalled) = cluster.leader, cluster.followers
+    await drained.admin("Drain")
+    store = cluster.connect([last])
+    await store.put("key", "before")
+    with faults.delay_syncs(stalled.machine, 60):
+        await store.put("key", "stalled")
+        await asyncio.sleep(0.7)  # it knows that its disk is slow, but has not withdrawn yet
+        with pytest.raises(RpcError, match="no other member serves clients"):
+            await last.admin("Drain")
+        await store.put("key", "after")

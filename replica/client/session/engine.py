@@ -144,6 +144,8 @@ class SessionEngine(Generic[T]):
         self.read_at = -inf
         """When the results of a read last arrived, even of one that had timed out."""
         self._tried_nearby: set[str] = set()
+        self._refused_by = 0
+        """The replica that last rejected a request for not being the leader."""
         self.nearer_endpoints: list[str] = []
         """The replicas of the client's zone or region that could serve it in place of a more distant one."""
 
@@ -358,7 +360,10 @@ class SessionEngine(Generic[T]):
         self.nearer_endpoints = nearer_endpoints(welcome, self._region, self._zone) if any_serves else []
         self.attached = True
         if self._follow_leader and welcome.leader:
-            if welcome.leader != welcome.replica and welcome.leader_address:
+            # SDPaxos names its sequencer, which takes no commands while another replica holds its log. Any other
+            # replica serves, so a client that the sequencer has turned away stays here.
+            stays = self.routing == "nearest" and welcome.leader == self._refused_by
+            if welcome.leader != welcome.replica and welcome.leader_address and not stays:
                 self._request_reconnect(Reconnect("another replica leads", welcome.leader_address))
         else:
             self._prefer_nearby(welcome)
@@ -389,6 +394,8 @@ class SessionEngine(Generic[T]):
         code, reason = rejection.code, reason_of(rejection.code, rejection.message)
         if rejection.leader_address:
             self.redirected_by = rejection.cluster
+        if code == Code.NOT_LEADER:
+            self._refused_by = self.replica
         if code == Code.SESSION_UNKNOWN:
             self.session_lost(reason)
             return

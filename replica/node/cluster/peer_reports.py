@@ -57,11 +57,17 @@ async def exclude_stalled_disks(
     return healthy
 
 
-async def _has_stalled_disk(engine: Engine, transport: Transport, peer: ReplicaId) -> bool:
+async def _fetch_confirmed_report(engine: Engine, transport: Transport, peer: ReplicaId) -> PeerReport | None:
+    """Ask a peer with a slow sync a second time: it may be about to withdraw."""
     report = await _fetch_report(engine, transport, peer)
     if report is not None and report.sync_s > SLOW_SHARE * LIMIT_MIN_S:
         await asyncio.sleep(STALLED_SYNC_S)  # that was one slow sync, or the age of one that still hangs
         report = await _fetch_report(engine, transport, peer)
+    return report
+
+
+async def _has_stalled_disk(engine: Engine, transport: Transport, peer: ReplicaId) -> bool:
+    report = await _fetch_confirmed_report(engine, transport, peer)
     if report is None:
         return True
     has_withdrawn = not report.voting and not report.incarnation  # it then reports nothing else
@@ -70,7 +76,7 @@ async def _has_stalled_disk(engine: Engine, transport: Transport, peer: ReplicaI
 
 async def _ask_if_serving(engine: Engine, transport: Transport, peer: ReplicaId) -> ReplicaId | None:
     """Return ``peer`` if it serves, or if it votes and its release reports no more."""
-    report = await _fetch_report(engine, transport, peer)
+    report = await _fetch_confirmed_report(engine, transport, peer)
     if report is None or not report.voting:
         return None
     omits_serving = not report.incarnation  # both fields came in the same release

@@ -332,6 +332,19 @@ def test_without_a_leader_or_region_the_client_seeks_the_nearest_replica():
     assert client.sent() is None
 
 
+@pytest.mark.parametrize(("routing", "stays"), [("nearest", True), ("leader", False)])
+def test_a_client_is_not_sent_back_to_a_sequencer_that_takes_no_commands(routing, stays):
+    client = Driver()
+    client.put()
+    client.attach(routing=routing, replica=2, leader=2, leader_address="sequencer")
+    client.sent()
+    client.reject(1, 1, Code.NOT_LEADER)
+    client.reconnect()
+    client.lose_stream()
+    client.attach(routing=routing, replica=3, leader=2, leader_address="sequencer")
+    assert (client.engine.take_reconnect() is None) == stays
+
+
 def test_a_client_that_knows_its_region_or_follows_a_leader_measures_nothing():
     placed = Driver(region="eu")
     placed.put()
