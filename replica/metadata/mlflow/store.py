@@ -46,7 +46,7 @@ class MlflowStore:
         self.trace_logger = TraceLogger(metadata, self.traces, self.experiments, self.runs)
         self.trace_search = TraceSearch(backend, self.traces, self.experiments, self.index)
         self.locations = Locations(artifacts)
-        self.logged_models = LoggedModelStore(backend, self.experiments, self.locations)
+        self.logged_models = LoggedModelStore(backend, self.experiments, self.locations, self.runs)
         self.logger = RunLogger(backend, self.runs, self.logged_models)
         self.registry = ModelRegistry(
             metadata, self.locations, self.experiments, self.runs, self.logged_models, index=self.index

@@ -71,3 +71,12 @@ async def test_a_copy_of_the_store_also_spares_what_an_earlier_release_took(cons
     await import_records(copy, [record async for record in export(md)])
     report = await copy.gc(grace_s=0, dry_run=True)
     assert (len(report.deleted), ["restore it" in why for why in report.kept.values()]) == (0, [True])
+
+
+async def test_a_spared_run_logs_a_model_into_its_live_experiment(console, ids):
+    run_id = (await console.md.get(ids.fold)).mlflow_id
+    await api(console, "experiments/delete", experiment_id=str(ids.default))
+    reported = (await api(console, "runs/get", "GET", run_id=run_id))["run"]["info"]["experiment_id"]
+    info = (await api(console, "logged-models", experiment_id=reported, source_run_id=run_id))["model"]["info"]
+    assert info["experiment_id"] == str(ids.paper)
+    await api(console, f"logged-models/{info['model_id']}", "GET")

@@ -14,7 +14,7 @@ from replica.metadata.backend import Backend
 from replica.metadata.batching import map_concurrently
 from replica.metadata.errors import NotFound, WrongState
 from replica.metadata.identifiers import MODEL_PREFIX, mlflow_experiment_id
-from replica.metadata.lifecycle.experiments import read_experiments, read_experiments_of_all
+from replica.metadata.lifecycle.experiments import read_experiment, read_experiments, read_experiments_of_all
 from replica.metadata.lifecycle.trash import find_other_home
 from replica.metadata.metrics.names import parse_series_name
 from replica.metadata.mlflow.entities import Metric, Pair, json_number
@@ -24,6 +24,7 @@ from replica.metadata.mlflow.mapping import artifact_uri_in
 from replica.metadata.mlflow.models import mapping
 from replica.metadata.mlflow.models.entities import LoggedModel, LoggedModelData, LoggedModelInfo, ModelStatus
 from replica.metadata.mlflow.models.mapping import LoggedDetails
+from replica.metadata.mlflow.runs import RunStore
 from replica.metadata.mlflow.validation import remove_tag, validate_count, validate_length
 from replica.metadata.model import (
     DEFAULT_EXPERIMENT,
@@ -56,10 +57,11 @@ _NOT_IN_NAMES: Final = "/:.%\"'"
 class LoggedModelStore:
     """Creates, changes and reads logged models. Every method raises `MlflowError` for an invalid request."""
 
-    def __init__(self, backend: Backend, experiments: ExperimentStore, locations: Locations) -> None:
+    def __init__(self, backend: Backend, experiments: ExperimentStore, locations: Locations, runs: RunStore) -> None:
         self._backend, self._db = backend, backend.db
         self._experiments = experiments
         self._locations = locations
+        self._runs = runs
 
     async def create(
         self,
@@ -83,6 +85,7 @@ class LoggedModelStore:
         serial = await self._db.serial()
 
         async def write(txn: TransactionBuilder, experiment: Context) -> Artifact:
+            experiment = await self._choose_experiment(txn, experiment, source_run_id)
             details = LoggedDetails(
                 artifact_uri=artifact_uri_in(
                     require_active(experiment), f"models/{model_id}/artifacts", self._experiments.directory
@@ -110,6 +113,16 @@ class LoggedModelStore:
             await self.write_params(created.id, batch)
         return (await self.describe([created], self._db.newest_revision))[0]
 
+    async def _choose_experiment(self, txn: TransactionBuilder, named: Context, run_id: str) -> Context:
+        """Return the experiment for a run's new model. A run that ``default`` has spared may still report that one."""
+        if named.name != DEFAULT_EXPERIMENT or not is_deleted(named):
+            return named
+        run = await self._runs.find_for_update(txn, run_id)
+        if run is None or is_deleted(run):
+            return named
+        home = find_other_home(await read_experiments(self._backend, run.id, txn.revision))
+        return named if home is None else await read_experiment(self._backend, txn, home.id)
+
     async def resolve(self, model_id: str, *, allow_deleted: bool = True, at: int | None = None) -> Artifact:
         """Return the artifact of a logged model."""
         try:
@@ -119,12 +132,12 @@ class LoggedModelStore:
         if (
             not isinstance(found, Artifact)
             or found.type != LOGGED_MODEL_TYPE
-            or (not allow_deleted and await self._is_deleted(found, at))
+            or (not allow_deleted and await self.is_in_trash(found, at))
         ):
             raise _missing_model(model_id)
         return found
 
-    async def _is_deleted(self, model: Artifact, at: int | None) -> bool:
+    async def is_in_trash(self, model: Artifact, at: int | None) -> bool:
         """Return True if a model or its experiment is deleted. ``default`` spares it together with its run."""
         revision = await self._db.revision() if at is None else at
         if is_deleted(model):
