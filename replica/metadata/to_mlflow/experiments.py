@@ -10,7 +10,7 @@ from replica.metadata.lifecycle.trash import find_other_home
 from replica.metadata.mlflow.entities import ACTIVE, to_pairs
 from replica.metadata.mlflow.validation import EXPERIMENT_TAG_CHARACTERS_MAX
 from replica.metadata.model import DEFAULT_EXPERIMENT, AnyObject, Context, is_deleted
-from replica.metadata.to_mlflow.limits import fit_pairs
+from replica.metadata.to_mlflow.limits import fit_pairs, property_tags
 from replica.metadata.to_mlflow.source import SourceStore, uid_of
 from replica.metadata.to_mlflow.target import UID_TAG, TargetServer, all_pages, to_dict
 
@@ -40,7 +40,8 @@ class ExperimentCopier:
         target.report.count("experiments", is_new=there is None)
         if there is not None and there.name != experiment.name:
             target.note_for(label)(f"it keeps the name {there.name!r} in MLflow")
-        tags = to_dict(to_pairs(self._source.metadata.tags(experiment, at=self._source.revision)))
+        tags = property_tags(experiment.custom | experiment.properties)
+        tags |= to_dict(to_pairs(self._source.metadata.tags(experiment, at=self._source.revision)))
         for key, value in fit_pairs("tag", tags, EXPERIMENT_TAG_CHARACTERS_MAX, target.note_for(label)).items():
             if there is None or there.tags.get(key) != value:
                 with target.skipping(f"{label}: the tag {key!r}"):

@@ -116,6 +116,10 @@ class RegistryCopier:
         tags = {f"{RESERVED}metrics.{name}": repr(value) for name, value in artifact.metrics.items()}
         tags |= {f"{RESERVED}metric_origins.{name}": origin for name, origin in artifact.metric_origins.items()}
         tags |= {f"{RESERVED}metric_datasets.{name}": dataset for name, dataset in artifact.metric_datasets.items()}
+        metadata, revision = self._source.metadata, self._source.revision
+        for name in metadata.summaries([artifact], at=revision)[artifact.id]:
+            if (count := sum(1 for _ in metadata.metric(artifact, name, at=revision))) > 1:
+                note(f"all but the last of the {count} points of {name!r}")
         if artifact.step is not None:
             tags[f"{RESERVED}step"] = str(artifact.step)
         tags |= property_tags(artifact.custom) | to_dict(entity.tags)

@@ -101,7 +101,7 @@ class SourceStore:
                 continue
             async for page in db.scan(*db.keys.objects_of(typedef.number), self.revision):
                 for obj in map(decode_object, page):
-                    if is_deleted(obj):
+                    if is_deleted(obj) or await self._is_trashed_model(obj):
                         found.others[f"{obj.type} in the trash"] += 1
                     elif isinstance(obj, Execution):
                         found.runs.append(obj)
@@ -114,6 +114,14 @@ class SourceStore:
         async for _ in distinct_ids(db, db.keys.traces):
             found.others["the traces of an experiment"] += 1
         return found
+
+    async def _is_trashed_model(self, obj: AnyObject) -> bool:
+        """Return True for a logged model that went to the trash with its experiment, unless a version needs it."""
+        if not isinstance(obj, Artifact) or obj.type != LOGGED_MODEL_TYPE:
+            return False
+        if not await self._mlflow.logged_models.is_in_trash(obj, self.revision):
+            return False
+        return not await self._backend.reader.neighbours(obj, EdgeCode.DEPENDENTS, self.revision, Artifact)
 
     def experiments_of(self, obj: AnyObject) -> list[Context]:
         """Return an object's experiments, oldest first."""
