@@ -66,7 +66,8 @@ def _find_loss(path: Path, new: Sequence[_Line]) -> str | None:
     if origin is not None and set(FINDINGS) <= set(names):
         listed = {_cell(line, origin) for line in lines}
         rejected = origin.rows.keys() - {row for row, _ in listed}
-        rejected |= {row for row, cells in origin.proposed.items() for name in cells if (row, name) not in listed}
+        written = origin.probabilities or origin.proposed
+        rejected |= {row for row, cells in written.items() for name in cells if (row, name) not in listed}
         if rejected:
             return f"a line for row {min(rejected) + 1} was deleted from it"
     return None
@@ -86,6 +87,8 @@ def _may_be_edited(line: _Line, origin: Origin | None) -> bool:
     if line["value"] not in spellings(values.get(column, "")) or not filled <= set(FINDINGS):
         return True
     if "probability" in line and not re.fullmatch(r"[01]\.\d{4}", line["probability"]):
+        return True
+    if origin.probabilities and line.get("probability") != origin.probabilities.get(row, {}).get(column):
         return True
     suggestion, proposed = line.get("suggestion", ""), origin.proposed.get(row, {}).get(column)
     return parse_correction(suggestion) != proposed and not (proposed and suggestion in spellings(proposed))

@@ -175,9 +175,23 @@ def check(
             click.echo(
                 "Nothing was labelled: --questions FILE asks for what helps most, --labels FILE takes the answers."
             )
-    # A constraint that held on a sample is listed too, without rows.
-    if fail_on_violation and any(each.rows for each in found.violations):
+    if fail_on_violation:
+        _require_constraints(found)
+
+
+def _require_constraints(found: Findings) -> None:
+    """Exit unless every constraint is known to hold. One that held on a sample is listed too, without rows."""
+    if any(each.rows for each in found.violations):
         sys.exit(VIOLATED)
+    for each in found.violations:
+        click.echo(
+            f"Error: the constraint {printable(each.constraint)} was checked only on a sample of the pairs of rows, so "
+            "it may be violated. The results were written. Narrow it with an EQ predicate, or check it without "
+            "--fail-on-violation",
+            err=True,
+        )
+    if found.violations:
+        sys.exit(1)
 
 
 def _print_json(found: Findings, limit: int) -> None:

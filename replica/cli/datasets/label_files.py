@@ -73,7 +73,10 @@ def write_findings(path: Path, found: Findings, source: Source) -> None:
     ]
     _write(path, FINDINGS, rows)
     suggestions = {(each.row, each.column): each.suggestion for each in cells if each.suggestion is not None}
-    _write_origin(path, found, rows, suggestions, source)
+    probabilities: dict[int, dict[str, str]] = {}
+    for number, column, _, probability, _ in rows:
+        probabilities.setdefault(int(number) - 1, {})[column] = probability
+    _write_origin(path, found, rows, suggestions, source, probabilities=probabilities)
 
 
 def write_questions(path: Path, found: Findings, known: Labels, source: Source) -> None:
@@ -164,7 +167,13 @@ def _write(path: Path, header: Sequence[str], rows: Sequence[Sequence[str]]) -> 
 
 
 def _write_origin(
-    path: Path, found: Findings, rows: Sequence[Sequence[str]], proposed: Mapping[tuple[int, str], str], source: Source
+    path: Path,
+    found: Findings,
+    rows: Sequence[Sequence[str]],
+    proposed: Mapping[tuple[int, str], str],
+    source: Source,
+    *,
+    probabilities: dict[int, dict[str, str]] | None = None,
 ) -> None:
     if not path.is_file():  # a pipe or a terminal
         return
@@ -176,6 +185,7 @@ def _write_origin(
         key=source.key,
         labelled_cells=int(found.labelled.sum()),
     )
+    origin = msgspec.structs.replace(origin, probabilities=probabilities or {})
     try:
         origin_path(path).write_bytes(msgspec.json.encode(origin))
     except OSError as error:

@@ -40,6 +40,8 @@ class Origin(msgspec.Struct, frozen=True, kw_only=True):
     """The suggestions and earlier corrections that were written into the file, by row and column."""
     labelled_cells: int | None = None
     """How many labels the check had. Release 0.7.0 did not record that, and ignores the field."""
+    probabilities: dict[int, dict[str, str]] = {}
+    """Each finding's probability as it was written, by row and column. Release 0.8.0 neither records nor reads it."""
 
     @classmethod
     def of(

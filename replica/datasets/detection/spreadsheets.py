@@ -127,15 +127,17 @@ class SpreadsheetEvidence:
     def __init__(
         self, rewrites: Sequence[tuple[str, str]], *, is_workbook: bool, has_placeholders: bool = False
     ) -> None:
+        is_repeated = len(rewrites) > 1  # a single respelling may as well have been typed
         # A spreadsheet empties no placeholder, so in a file that one has saved, that is still the user's correction.
         self.is_from_pandas = (
-            bool(rewrites)
+            is_repeated
             and not (is_workbook or has_placeholders)
             and all(_is_pandas_spelling(*pair) for pair in rewrites)
         )
         self.was_saved = is_workbook or bool(rewrites)
         # Mar-09 may be a month or a day, so 9-Mar in its place may well be a correction, and proves nothing by itself.
-        self.is_conclusive = is_workbook or not all(_DAY_AND_MONTH.fullmatch(shown) for _, shown in rewrites)
+        has_only_days = all(_DAY_AND_MONTH.fullmatch(shown) for _, shown in rewrites)
+        self.is_conclusive = is_workbook or (is_repeated and not has_only_days)
         self._rewrites = rewrites
 
     def explains(self, value: str, shown: str) -> bool:

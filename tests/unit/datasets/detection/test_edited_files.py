@@ -164,3 +164,29 @@ def test_a_corrected_row_may_share_its_address_with_another(kept, listed, is_acc
     else:
         with pytest.raises(TableError, match="matches row 2"):
             read_labels(FILE, table)
+
+
+@pytest.mark.parametrize("replacement", [("jte,0.6000", "jte,0.0000"), ("4,year,2060,0.6000,\r\n", "")])
+def test_a_finding_that_was_rejected_without_a_trace_in_its_file_is_saved(capsys, replacement):
+    write("findings")
+    typed = edit(replacement)
+    write("findings")
+    assert COPY.read_bytes() == typed
+    assert "row 4" in capsys.readouterr().err
+
+
+def test_one_respelling_does_not_show_that_a_program_saved_the_file():
+    table, said = Table.of({"code": ["0123", "0456", "789"], "size": ["1", "NA", "2"]}), []
+    FILE.write_text("row,code,size\n1,123,1\n2,0456,\n")
+    assert [each[3] for each in read_labels(FILE, table, warn=said.append).cells() if each[2]] == ["123", ""]
+    assert all(name in "".join(said) for name in ("'code'", "'size'"))
+    FILE.write_text("row,code,size\n1,123,1\n2,456,\n")
+    assert not read_labels(FILE, table, warn=said.append).wrong.any()
+
+
+def test_a_constraint_that_held_only_on_a_sample_does_not_pass_the_gate(monkeypatch):
+    monkeypatch.setattr("replica.datasets.detection.violations.PAIRS_MAX", 1)
+    Path("t.csv").write_text("a,b\n1,4\n2,3\n")
+    Path("rule").write_text("t1&t2&GT(t1.a,t2.a)&LT(t1.b,t2.b)")
+    result = CliRunner().invoke(main, "data check t.csv --constraints rule --fail-on-violation")
+    assert (result.exit_code, "only on a sample" in result.stderr) == (1, True)
