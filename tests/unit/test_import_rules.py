@@ -45,6 +45,7 @@ ALLOWED = {
         "replica.consensus.interface",
         "replica.consensus.links",
         "replica.consensus.membership",
+        "replica.consensus.notices",
         "replica.consensus.quorums",
         "replica.consensus.timing",
     },
