@@ -255,7 +255,7 @@ $(VENV)/.stamp-%: pyproject.toml replica/__init__.py $(CONSTRAINTS)
 	@touch $@
 
 EXTRAS_demo := bench,console
-EXTRAS_dev := bench,certs,console,dask,data,detection,etcd,examples,inspection,oidc,optuna,postgresql,tensorboard,traces,test,dev
+EXTRAS_dev := bench,certs,console,dask,data,detection,etcd,examples,inspection,mlflow,oidc,optuna,postgresql,tensorboard,traces,test,dev
 EXTRAS_peers := $(EXTRAS_dev),peers
 EXTRAS_docs := $(EXTRAS_dev),docs
 EXTRAS_all := $(EXTRAS_dev),docs,peers
