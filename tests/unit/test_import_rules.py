@@ -148,7 +148,9 @@ def test_the_metadata_store_is_written_against_the_client_alone():
         with_files |= {"tree_downloads.py", "logs.py", "pinned_files.py", "pinned_copies.py", "version_copier.py"}
         with_files |= {"copy_jobs.py", "protected_aliases.py"}
         door = (
-            ("replica.datasets.content",) if path.name in with_files or path.parent.name in {"backup", "traces"} else ()
+            ("replica.datasets.content",)
+            if path.name in with_files or path.parent.name in {"backup", "traces", "to_mlflow"}
+            else ()
         )
         door += ("replica.datasets.inspection",) if path.match("examples/sql.py") else ()
         door += ("replica.wire.typed",) if path.name == "local.py" else ()

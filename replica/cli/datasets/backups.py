@@ -6,22 +6,17 @@ that cannot be understood is always saved.
 
 from __future__ import annotations
 
-import itertools
-import os
 import re
-import shutil
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-import click
-
+from replica.cli.datasets.numbered_copies import save_copy
 from replica.datasets.detection.labels import NO, YES, column_name, parse_correction, parse_row_number, spellings
-from replica.datasets.detection.origin import Origin, origin_path, read_origin
+from replica.datasets.detection.origin import Origin, read_origin
 from replica.datasets.detection.readers import read_rows
 from replica.datasets.detection.table import TableError
 from replica.files.textfiles import TextFileError, read_text
-from replica.text.output import printable
 
 QUESTIONS: Final = ("row", "column", "value", "wrong", "right")
 FINDINGS: Final = ("row", "column", "value", "probability", "suggestion")
@@ -37,14 +32,8 @@ def back_up_edits(path: Path, new: Sequence[Sequence[str]] = ()) -> None:
         loss = _find_loss(path, [dict(zip(new[0], line, strict=True)) for line in new[1:]])
     except (TableError, TextFileError) as error:
         loss = f"its lines cannot be carried over ({error})"
-    if loss is None:
-        return
-    try:
-        copy = _copy(path)
-    except OSError as error:
-        problem = f"{path} was not overwritten, because {loss}, and no copy could be saved ({error})"
-        raise click.ClickException(printable(f"{problem}: write to another file")) from None
-    click.echo(printable(f"Warning: the old {path} is saved as {copy}, because {loss}"), err=True)
+    if loss is not None:
+        save_copy(path, loss)
 
 
 def _find_loss(path: Path, new: Sequence[_Line]) -> str | None:
@@ -110,13 +99,3 @@ def _answer(cell: str) -> str:
     if word in YES:
         return "yes"
     return "no" if word in NO else word
-
-
-def _copy(path: Path) -> Path:
-    names = (path.with_name(f"{path.stem}.{number}{path.suffix}") for number in itertools.count(1))
-    copy = next(each for each in names if not os.path.lexists(each) and not os.path.lexists(origin_path(each)))
-    copy.touch(0o600, exist_ok=False)
-    shutil.copy(path, copy)
-    if origin_path(path).is_file():
-        shutil.copy(origin_path(path), origin_path(copy))
-    return copy

@@ -11,9 +11,11 @@ import click
 from click.core import ParameterSource
 
 from replica.cli.connection import open_store
+from replica.cli.datasets.numbered_copies import companion_of, save_copy
 from replica.cli.exit_status import exit_on_error
 from replica.cli.local_store import default_cluster_runs, with_local_default
 from replica.cli.md.common import check_team
+from replica.extras import MissingExtra, extra
 from replica.text.output import printable
 
 if TYPE_CHECKING:
@@ -73,9 +75,14 @@ def protect_inputs(outputs: Iterable[Path | None], inputs: Iterable[str | Path |
 
 def protect_labels(output: Path) -> None:
     """Back up a label file, which its companion identifies, before another kind of output replaces it."""
-    if Path(f"{output.resolve()}.origin.json").is_file():  # not `origin_path`, which needs the extra "detection"
-        from replica.cli.datasets.backups import back_up_edits
-
+    if not (output.is_file() and companion_of(output).is_file()):
+        return
+    try:
+        with extra("detection"):
+            from replica.cli.datasets.backups import back_up_edits
+    except MissingExtra:
+        save_copy(output, "it may hold labels")
+    else:
         back_up_edits(output)
 
 

@@ -7,7 +7,7 @@ import pytest
 from click.testing import CliRunner
 
 from replica.cli import main
-from replica.cli.datasets import backups, label_files
+from replica.cli.datasets import label_files, numbered_copies, stores
 from replica.datasets.detection import Findings, Labels, Table, TableError, read_labels
 
 pd = pytest.importorskip("pandas")
@@ -81,8 +81,8 @@ def test_a_file_that_cannot_be_saved_is_not_overwritten(monkeypatch):
 
     write("questions")
     typed = edit(("jte,,", "jte,?,"))
-    monkeypatch.setattr(backups.shutil, "copy", fail)
-    with pytest.raises(backups.click.ClickException, match="was not overwritten"):
+    monkeypatch.setattr(numbered_copies.shutil, "copy", fail)
+    with pytest.raises(numbered_copies.click.ClickException, match="was not overwritten"):
         write("questions")
     assert FILE.read_bytes() == typed
 
@@ -190,3 +190,14 @@ def test_a_constraint_that_held_only_on_a_sample_does_not_pass_the_gate(monkeypa
     Path("rule").write_text("t1&t2&GT(t1.a,t2.a)&LT(t1.b,t2.b)")
     result = CliRunner().invoke(main, "data check t.csv --constraints rule --fail-on-violation")
     assert (result.exit_code, "only on a sample" in result.stderr) == (1, True)
+
+
+def test_without_the_extra_a_label_file_is_saved_unread(tmp_path, monkeypatch):
+    def lack_extra(_name):
+        raise stores.MissingExtra
+
+    monkeypatch.setattr(stores, "extra", lack_extra)
+    (tmp_path / "q.csv").write_text("typed")
+    (tmp_path / "q.csv.origin.json").write_text("{}")
+    stores.protect_labels(tmp_path / "q.csv")
+    assert (tmp_path / "q.1.csv").read_text() == "typed"
