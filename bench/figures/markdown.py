@@ -43,6 +43,7 @@ def control_text(control: Estimate | None) -> str:
 def verdict(*points: PointView) -> str:
     """Return the worst verdict of the points' runs, with the harness's caveats."""
     together = PointView(label="", value="", runs=[run for point in points for run in point.runs])
-    states_only = all(run.verdict.digests == "agree" and not run.verdict.operations for run in together.runs)
+    verdicts = [run.verdict for run in together.runs]
+    states_only = all(each.digests == "agree" and not (each.operations or each.metadata) for each in verdicts)
     text = "replicas agree" if states_only and together.mark != "violation" else verdict_text(together)
     return "; ".join([text, *together.flags()])
