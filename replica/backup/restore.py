@@ -15,6 +15,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from pathlib import Path
+from typing import Protocol, runtime_checkable
 
 import msgspec
 
@@ -44,6 +45,14 @@ class Restored(msgspec.Struct, frozen=True):
     backup: BackupSummary
     previous: Path | None
     """Where the replaced data directory was moved."""
+
+
+@runtime_checkable
+class _OnDemandPort(Protocol):
+    """A client transport that starts its own replica, as that of ``local:`` does."""
+
+    def stopped(self) -> AbstractContextManager[None]:
+        """Stop the replica, and keep clients from starting it."""
 
 
 def restore_replica(
@@ -82,12 +91,10 @@ def restore_replica(
 
 def restore_embedded(file: Path, url: str, *, replace: bool = False, revision_gap: int | None = None) -> Restored:
     """Restore the store ``local:``, ``local:DIRECTORY`` or ``file:PATH``. Raises `BackupError`, `InvalidArgument`."""
-    from replica.metadata.tracking.local import LocalPort
-
     port = open_port(url, PortOptions())
     data = Path(port.endpoints[0].partition(":")[2])
     restore = partial(restore_replica, file, replace=replace, revision_gap=revision_gap)
-    if isinstance(port, LocalPort):
+    if isinstance(port, _OnDemandPort):
         return restore(embedded_config(str(data / "data")), exclusive=port.stopped)
     if not url.startswith("file:"):
         raise BackupError(f"{url}: a cluster is restored on each of its hosts, with --config; nothing was restored")
