@@ -28,7 +28,7 @@ from replica.metadata.storage.database import token_name, user_name
 
 T = TypeVar("T")
 
-_LOG: Final = logging.getLogger(__name__)
+_LOG: Final = logging.getLogger("replica.console.auth.rights")
 
 _REQUEST_RIGHTS: Final[ContextVar[asyncio.Task[Rights] | None]] = ContextVar("request_rights")
 

@@ -22,7 +22,7 @@ from replica.console.settings import Settings
 
 CHECK_TIMEOUT_S: Final = 2.0
 
-_LOG: Final = logging.getLogger(__name__)
+_LOG: Final = logging.getLogger("replica.console.monitoring.readiness")
 
 
 class Readiness:
